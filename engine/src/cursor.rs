@@ -51,16 +51,11 @@ enum ValueForm {
     Stored,
 }
 
-/// The methods that only Cairn's own crates use on a [`Cursor`].
-pub trait CursorExt {
-    /// Lets the cursor return compressed values as they are stored. [`plain_len`](crate::internal::plain_len) tells
+impl Cursor<'_> {
+    /// Lets the cursor return compressed values as they are stored. [`plain_len`](crate::plain_len) tells
     /// them from plain ones.
     #[must_use]
-    fn without_decoding(self) -> Self;
-}
-
-impl CursorExt for Cursor<'_> {
-    fn without_decoding(self) -> Self {
+    pub fn without_decoding(self) -> Self {
         Self { form: ValueForm::Stored, ..self }
     }
 }

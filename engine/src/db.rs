@@ -85,23 +85,6 @@ pub enum CheckpointReason {
     Age,
 }
 
-/// Opens the store in `dir`, as [`Db::open`] does, if `accept` agrees to the checkpoint from which it would continue.
-///
-/// An open erases the newer checkpoints that it has rejected. A salvage needs them if the WAL cannot replace them.
-///
-/// # Errors
-/// Those of `accept`, after which the file still has all its checkpoints, and those of [`Db::open`].
-pub fn open_if<E: From<crate::Error>>(
-    dir: &Path,
-    schema: Schema,
-    options: Options,
-    accept: impl FnOnce(&RecoveryReport) -> Result<(), E>,
-) -> Result<(Db, RecoveryReport), E> {
-    let trees = Arc::new(ResolvedSchema::new(schema));
-    let opened = recover::open(dir, &trees, &options, accept)?;
-    Ok(Db::start(trees, options, opened))
-}
-
 impl Db {
     /// Creates a new, empty store in `dir`, and creates `dir` if it is missing.
     ///
@@ -121,7 +104,7 @@ impl Db {
     /// [`Error::Locked`](crate::Error::Locked); [`Error::Format`](crate::Error::Format) for a file of a newer build;
     /// [`Error::Corrupt`](crate::Error::Corrupt) if no checkpoint can be used.
     pub fn open(dir: &Path, schema: Schema, options: Options) -> Result<(Db, RecoveryReport)> {
-        open_if(dir, schema, options, |_| Ok(()))
+        Db::open_if(dir, schema, options, |_| Ok(()))
     }
 
     pub(crate) fn start(
@@ -401,5 +384,22 @@ impl Db {
 
     pub(crate) fn pins(&self) -> &SnapshotPins {
         &self.0.pins
+    }
+
+    /// Opens the store in `dir`, as [`Db::open`] does, if `accept` agrees to the checkpoint from which it would continue.
+    ///
+    /// An open erases the newer checkpoints that it has rejected. A salvage needs them if the WAL cannot replace them.
+    ///
+    /// # Errors
+    /// Those of `accept`, after which the file still has all its checkpoints, and those of [`Db::open`].
+    pub fn open_if<E: From<crate::Error>>(
+        dir: &Path,
+        schema: Schema,
+        options: Options,
+        accept: impl FnOnce(&RecoveryReport) -> Result<(), E>,
+    ) -> Result<(Db, RecoveryReport), E> {
+        let trees = Arc::new(ResolvedSchema::new(schema));
+        let opened = recover::open(dir, &trees, &options, accept)?;
+        Ok(Db::start(trees, options, opened))
     }
 }

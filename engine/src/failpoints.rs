@@ -16,20 +16,6 @@ pub const ON: bool = cfg!(feature = "failpoints");
 #[inline(always)]
 pub const fn failpoint(_name: &'static str) {}
 
-/// The old name of [`failpoint`].
-#[deprecated(note = "use `failpoint`")]
-#[doc(hidden)]
-#[cfg(not(feature = "failpoints"))]
-pub const fn reach(_name: &'static str) {}
-
-/// The old name of [`failpoint`].
-#[deprecated(note = "use `failpoint`")]
-#[doc(hidden)]
-#[cfg(feature = "failpoints")]
-pub fn reach(name: &'static str) {
-    failpoint(name);
-}
-
 /// Evaluates the terms of the failpoint `name`. Returns the value of a term `return`; the caller then uses it instead
 /// of the code that follows.
 #[cfg(not(feature = "failpoints"))]
@@ -47,10 +33,6 @@ pub const fn any_set() -> bool {
 
 #[cfg(feature = "failpoints")]
 pub use there::*;
-#[cfg(feature = "failpoints")]
-#[doc(hidden)]
-#[deprecated = "use `FailAction`, `FailTerm` and `FailpointError`"]
-pub use there::{FailAction as Act, FailTerm as Term, FailpointError as Missing};
 
 #[cfg(feature = "failpoints")]
 mod there {

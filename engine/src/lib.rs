@@ -14,11 +14,9 @@
 mod checkpoint;
 mod checkpointer;
 mod commit;
-mod compat;
 mod compression;
 mod cursor;
 mod db;
-mod db_ext;
 mod decoded_cache;
 mod dictionaries;
 pub mod embedded;
@@ -34,8 +32,6 @@ pub mod format;
 pub mod fuzz;
 #[doc(hidden)]
 pub mod inspect;
-#[doc(hidden)]
-pub mod internal;
 #[doc(hidden)]
 pub mod io;
 mod locktimes;
@@ -92,16 +88,23 @@ pub mod wal;
 mod writequeue;
 
 pub use commit::CommitMeta;
+pub use compression::recode::RecodingGoal;
+pub use compression::selection::IsRepeated;
 pub use cursor::Cursor;
 pub use db::Db;
+pub use dictionaries::DICTIONARIES_MAX;
+pub use dictionaries::codec::plain_len;
+pub use erase::{ErasureStep, PageErasure};
 pub use error::Error;
+pub use error::without_advice;
 pub use options::{Options, PageSourceKind};
 pub use published::Value;
+pub use recheck::rechecking;
 pub use schema::{InstallId, TreeDef, TreeKind};
 pub use txn::WriteTxn;
 pub use view::View;
 
-// These are released and keep working, but few programs need them.
+// Cairn's other crates need these. They are no part of the documented API, and may change in any release.
 #[doc(hidden)]
 pub use {
     commit::{CheckpointSeq, CommitSeq, OWNER_META_BYTES_MAX},
@@ -121,10 +124,5 @@ pub use {
     stats::Stats,
 };
 
-/// The old name of [`CommitSeq`]. A type alias could not be called as `Seq(0)`.
-#[deprecated(note = "use `CommitSeq`")]
-#[doc(hidden)]
-pub use commit::CommitSeq as Seq;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::root::*;
+/// Whether the engine was built with debug assertions. The crates that are built without any put theirs behind this.
+pub const HAS_DEBUG_ASSERTIONS: bool = cfg!(debug_assertions);

@@ -53,10 +53,3 @@ pub fn hit_of(all: &[(&str, &str)], name: &'static str) {
 pub fn taken() -> BTreeMap<&'static str, u64> {
     TAKEN.lock().clone()
 }
-
-/// The old name of [`hit_of`].
-#[cfg(feature = "sim")]
-#[deprecated(note = "use `hit_of`")]
-pub fn reach_of(all: &[(&str, &str)], name: &'static str) {
-    hit_of(all, name);
-}

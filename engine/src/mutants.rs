@@ -15,11 +15,6 @@ use std::{
     time::Instant,
 };
 
-#[cfg(feature = "mutants")]
-#[doc(hidden)]
-#[allow(deprecated)]
-pub use crate::compat::string_errors::{hunt, hunt_planted};
-
 /// Every mutant (a bug that tests can inject), and its effect.
 #[cfg(feature = "mutants")]
 pub const ALL: &[(&str, &str)] = &[

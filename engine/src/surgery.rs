@@ -23,9 +23,6 @@ use crate::schema::Schema;
 use crate::space::{self, MAPS_OF_REGION, REUSE_AFTER};
 use crate::treefile::TreeFile;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::surgery::*;
-
 /// The checkpoint that a store left, and the earlier one that it returned to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RollbackReport {

@@ -18,10 +18,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .btree_map(".")
         .emit_rerun_if_changed(false)
         .generate_default_stubs(true)
-        .type_attribute(".", "#[non_exhaustive]")
-        // `AuditResult` was released with these traits. prost derives them only without repeated messages.
-        .message_attribute(".cairnpb.AuditResult", "#[derive(Eq, Hash)]")
-        .message_attribute(".cairnpb.AuditCoverage", "#[derive(Eq, Hash)]")
         .enum_attribute(".", r#"#[derive(serde::Serialize)] #[serde(rename_all = "kebab-case")]"#);
     for message in set.file.iter().flat_map(|file| &file.message_type) {
         if NOT_SERIALIZED.iter().any(|start| message.name().starts_with(start)) {

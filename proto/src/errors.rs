@@ -8,9 +8,6 @@
 
 use std::fmt;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::errors::*;
-
 /// An error as a client sees it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct WireError {

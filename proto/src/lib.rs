@@ -9,7 +9,6 @@
 //!              buffer that it was read into.
 //! Never     opens a socket, and never decides what a response should be.
 
-mod compat;
 pub mod errors;
 pub mod keys;
 pub mod methods;

@@ -11,9 +11,6 @@ use MethodKind::{BidiStream, ServerStream, Unary};
 
 pub use crate::permission::Permission;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::methods::*;
-
 /// One RPC. Names of messages have no package if they belong to the package of the service.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Method {

@@ -5,22 +5,22 @@
 //! Holds     the token and the CA are read for each request, because the kubelet rotates them.
 //! Never     retries, or knows a kind of object.
 
-use crate::{
-    member::{
-        peers::{
-            dialer::{ConnectError, PeerDialer},
-            http::request_peer,
-        },
-        printable,
-    },
+use bytes::Bytes;
+use cairn_host::{
+    run_blocking,
     security::tls::{
         DialTls,
         load::TlsError,
         settings::{AllowedSubjects, DialTlsSettings, ServerTrust, TlsProtocol},
     },
 };
-use bytes::Bytes;
-use cairn_host::internal::run_blocking;
+use cairn_member::{
+    printable,
+    transport::{
+        dialer::{ConnectError, PeerDialer},
+        http::request_peer,
+    },
+};
 use http::{Method, StatusCode};
 use serde_json::Value;
 use std::{

@@ -12,25 +12,15 @@
 pub mod api;
 mod audit;
 pub mod commands;
-mod compat;
 pub mod config;
 pub mod daemon;
 mod enrollment;
 mod insight;
-#[doc(hidden)]
-pub mod internal;
 mod kubernetes;
-pub mod member;
 mod takeover;
 pub mod telemetry;
 
-use cairn_host::memory;
-pub use cairn_host::{log, net, process};
-pub use compat::aliases::security;
 pub use daemon::test_server::TestServer;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::root::*;
 
 /// The version of etcd whose API a member speaks, as shown by `Status` and `/version`.
 pub const ETCD_VERSION: &str = if cfg!(feature = "next") { "3.8.0" } else { "3.7.1" };

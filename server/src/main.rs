@@ -10,13 +10,12 @@ use cairn::{
         help,
         raw::{Invocation, RawConfig, RawConfigError},
     },
-    daemon::DaemonExit,
-    daemon::failure::report_failure,
-    internal::{launch, run_takeover_command, spent_force_variable},
-    log::Log,
-    process::exit::ExitStatus,
-    process::signals,
+    daemon::{DaemonExit, failure::report_failure, launch, run_takeover_command, spent_force_variable},
     telemetry::metrics,
+};
+use cairn_host::{
+    log::Log,
+    process::{exit::ExitStatus, signals},
 };
 use std::{io::Write as _, os::unix::process::CommandExt as _, path::PathBuf, process::Command};
 
@@ -24,7 +23,7 @@ use std::{io::Write as _, os::unix::process::CommandExt as _, path::PathBuf, pro
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() {
-    cairn_client::internal::set_resolver(|authority| Box::pin(cairn_host::internal::resolve(authority)));
+    cairn_client::race::set_resolver(|authority| Box::pin(cairn_host::dns::resolve(authority)));
     let arguments: Vec<String> =
         std::env::args_os().skip(1).map(|a| a.to_string_lossy().into_owned()).collect();
     if let Some(("cert", rest)) = arguments.split_first().map(|(first, rest)| (first.as_str(), rest)) {
@@ -75,7 +74,7 @@ fn is_called_etcd() -> bool {
 /// Re-executes the binary with the same arguments, in the same process. Only the corruption count carries over, the fact
 /// that `--force-new-cluster` was already applied, and the signal of a member that may still have to leave its cluster.
 fn reexec() -> ! {
-    let pending_signal = cairn_host::internal::end_if_signalled();
+    let pending_signal = cairn_host::process::signals::end_if_signalled();
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_default();
     let arguments: Vec<_> = arguments.collect();

@@ -6,11 +6,11 @@
 //! Never     evicts anything but its own files.
 
 use bytes::Bytes;
-use cairn::member::{Member, Observer, config::MemberConfig};
 use cairn_engine::{
     Db, Error, InstallId, Options, Scrub,
     io::{self, AlignedBuffer, Budget, DiskWaiter, OpenHow, StdVfs, Vfs},
 };
+use cairn_member::{Member, MemberOptions, Observer};
 use cairn_mvcc::{
     HistoryBudget, KeyRange, OpError, Preload, PurgeBudget, PurgeProgress, PutOp, RangeEnd, RangeOp, Reader,
     SCHEMA, Store,
@@ -294,7 +294,7 @@ struct Quiet;
 impl Observer for Quiet {}
 
 async fn start(dir: &Path) -> Member {
-    let mut config = MemberConfig { scrub_bytes_s: 0, ..MemberConfig::new(dir.to_path_buf(), 7) };
+    let mut config = MemberOptions { scrub_bytes_s: 0, ..MemberOptions::new(dir.to_path_buf(), 7) };
     // Compressed, all values would lie on a few pages, and the first read would load them.
     config.options.compress_values = false;
     Member::start(config, Arc::new(Quiet)).await.expect("it starts")

@@ -1,14 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Tests the configurations of real tools in `tests/data/configurations.txt`, with the results of etcd and of Cairn.
 
-use cairn::{
-    config::{
-        Config,
-        raw::{ConfigWarning, Invocation, RawConfig},
-        value::format_duration,
-    },
-    member::AutoCompaction,
+use cairn::config::{
+    DaemonOptions,
+    raw::{ConfigWarning, Invocation, RawConfig},
+    value::format_duration,
 };
+use cairn_member::AutoCompaction;
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
 const TABLE: &str = include_str!("../../tests/data/configurations.txt");
@@ -62,7 +60,7 @@ fn cases() -> Vec<Case> {
     cases
 }
 
-fn validate(case: &Case) -> Result<(Config, Vec<ConfigWarning>), String> {
+fn validate(case: &Case) -> Result<(DaemonOptions, Vec<ConfigWarning>), String> {
     let mut arguments = case.arguments.clone();
     let dir = tempfile::tempdir().expect("a directory");
     if let Some(text) = &case.file {
@@ -73,7 +71,7 @@ fn validate(case: &Case) -> Result<(Config, Vec<ConfigWarning>), String> {
     match RawConfig::read(&arguments, case.environment.iter().cloned()) {
         Ok(Invocation::Serve(given)) => {
             let address = || Some(IpAddr::from([10, 0, 0, 1]));
-            Config::on_host(&given, address).map_err(|error| error.to_string())
+            DaemonOptions::on_host(&given, address).map_err(|error| error.to_string())
         }
         Ok(other) => panic!("{}: {other:?}", case.name),
         Err(error) => Err(error.to_string()),
@@ -81,7 +79,7 @@ fn validate(case: &Case) -> Result<(Config, Vec<ConfigWarning>), String> {
 }
 
 /// Returns the values in etcd's words and order. URLs are in alphabetical order.
-fn settings_of(config: &Config) -> BTreeMap<&'static str, String> {
+fn settings_of(config: &DaemonOptions) -> BTreeMap<&'static str, String> {
     let sorted = |mut urls: Vec<String>| {
         urls.sort_unstable();
         urls.join(",")

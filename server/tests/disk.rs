@@ -5,18 +5,20 @@
 //! Holds     in every case, acknowledged data is still there afterwards.
 //! Never     sleeps: it waits for the expected event, within a time limit.
 
+mod log_lines;
+
 use cairn::{
     api::{ApiState, ListenerRole, web},
     config::{
-        Config,
+        DaemonOptions,
         raw::{Invocation, RawConfig},
     },
     daemon,
-    log::Log,
-    member::{EndReason, FailureKind, Member, Observer, config::MemberConfig},
     telemetry::metrics::Metrics,
 };
 use cairn_engine::io::{DiskSpace, FileLock, MapView, OpenHow, StdVfs, VFile, Vfs};
+use cairn_host::log::Log;
+use cairn_member::{EndReason, FailureKind, Member, MemberOptions, Observer};
 use cairn_proto::etcdserverpb as pb;
 use cairn_tests::request::get;
 use http::{Request, StatusCode};
@@ -24,7 +26,6 @@ use http_body_util::BodyExt as _;
 use std::{
     future::Future,
     io::{self, ErrorKind, IoSlice},
-    panic::Location,
     path::{Path, PathBuf},
     sync::{Arc, Condvar, Mutex},
     time::Duration,
@@ -153,16 +154,9 @@ impl VFile for DiskFile {
     }
 }
 
-/// Passes on the messages of the log.
-struct LogLines(mpsc::UnboundedSender<String>);
+struct Quiet;
 
-#[expect(deprecated, reason = "released programs get their lines in this way")]
-impl Observer for LogLines {
-    fn log(&self, _: &Location<'_>, _: cairn::member::Level, message: &str, _: &[(&'static str, String)]) {
-        // The test may have ended, and then no longer listens.
-        self.0.send(message.to_owned()).ok();
-    }
-}
+impl Observer for Quiet {}
 
 struct RunningMember {
     member: Member,
@@ -171,18 +165,15 @@ struct RunningMember {
 
 impl RunningMember {
     async fn start(dir: &Path, disk: &Disk) -> RunningMember {
-        let mut config = MemberConfig::new(dir.to_path_buf(), 7);
+        let mut config = MemberOptions::new(dir.to_path_buf(), 7);
         config.options.vfs = Arc::new(disk.clone());
         (config.heartbeat_ms, config.election_ms) = (10, 100);
-        let (to, lines) = mpsc::unbounded_channel();
-        RunningMember {
-            member: Member::start(config, Arc::new(LogLines(to))).await.expect("it starts"),
-            lines,
-        }
+        let lines = log_lines::listen();
+        RunningMember { member: Member::start(config, Arc::new(Quiet)).await.expect("it starts"), lines }
     }
 
     async fn wait_for(&mut self, message: &str) {
-        while self.lines.recv().await.expect("the member runs") != message {}
+        while !self.lines.recv().await.expect("the member runs").contains(&format!("message={message}")) {}
     }
 
     /// Waits until the member ends by this failure, and checks that it starts again with all acknowledged data.
@@ -204,6 +195,7 @@ fn put(key: &'static str, bytes: usize) -> pb::PutRequest {
 }
 
 fn run<T>(test: impl Future<Output = T>) -> T {
+    let _turn = log_lines::take_turn();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let bounded = async { tokio::time::timeout(Duration::from_secs(60), test).await };
     runtime.expect("a runtime").block_on(bounded).expect("the test ends in time")
@@ -307,7 +299,7 @@ fn a_hung_disk_fails_readiness_with_the_name_of_the_file_until_it_answers_again(
         let Ok(Invocation::Serve(given)) = RawConfig::read(&[], std::iter::empty()) else {
             panic!("no flags")
         };
-        let (config, _) = Config::new(&given).expect("the defaults are served");
+        let (config, _) = DaemonOptions::new(&given).expect("the defaults are served");
         let front = Arc::new(ApiState::new(config, Log::fallback(), Arc::new(Metrics::new(false))));
         front.open(member.clone());
         let mut healthy = front.healthy();

@@ -2,11 +2,11 @@
 //! Compares the table of flags with the page of rules, and checks that every flag does what its class says.
 
 use cairn::config::{
-    Config, ConfigError, ExtraConfig, file,
-    flags::{FILE_ONLY, FLAGS, Flag, FlagKind, FlagSupport, GATES},
+    ConfigError, DaemonOptions, file,
     raw::{ConfigWarning, Invocation, RawConfig},
     removed::{FlagReplacement, OLD},
 };
+use cairn_member::flags::{FILE_ONLY, FLAGS, Flag, FlagKind, FlagSupport, GATES};
 use std::collections::{BTreeMap, BTreeSet};
 
 const PAGE: &str = include_str!("../../tests/rules/flags.tsv");
@@ -154,16 +154,9 @@ fn refused_example(name: &str) -> Option<&'static str> {
     }
 }
 
-fn validate(arguments: &[String]) -> Result<(Config, Vec<ConfigWarning>), ConfigError> {
+fn validate(arguments: &[String]) -> Result<(DaemonOptions, Vec<ConfigWarning>), ConfigError> {
     match RawConfig::read(arguments, std::iter::empty()) {
-        Ok(Invocation::Serve(given)) => Config::new(&given),
-        other => panic!("{arguments:?}: {other:?}"),
-    }
-}
-
-fn extra(arguments: &[String]) -> ExtraConfig {
-    match RawConfig::read(arguments, std::iter::empty()) {
-        Ok(Invocation::Serve(given)) => ExtraConfig::new(&given),
+        Ok(Invocation::Serve(given)) => DaemonOptions::new(&given),
         other => panic!("{arguments:?}: {other:?}"),
     }
 }
@@ -173,7 +166,7 @@ fn with(flag: &Flag, value: &str, more: &[&str]) -> Vec<String> {
     std::iter::once(first).chain(more.iter().map(|argument| (*argument).to_owned())).collect()
 }
 
-fn defaults() -> Config {
+fn defaults() -> DaemonOptions {
     validate(&[]).expect("nothing given is a good configuration").0
 }
 
@@ -252,7 +245,7 @@ fn every_flag_does_what_its_class_says() {
                 assert!(!warned(&remarks), "--{}: {remarks:?}", flag.name);
                 // `--logger` has only one valid value, so it cannot change the configuration.
                 let without_flag = &with(flag, value, more)[1..];
-                if flag.name != "logger" && extra(&with(flag, value, more)) == extra(without_flag) {
+                if flag.name != "logger" {
                     let without = validate(without_flag).map_or_else(|_| defaults(), |(config, _)| config);
                     assert_ne!(config, without, "--{}={value} changes nothing", flag.name);
                 }
@@ -512,7 +505,7 @@ fn bad_configurations_are_refused_with_the_flag() {
 // rule: TL-8, TL-12
 #[test]
 fn members_are_dialled_with_the_certificate_of_peers_or_with_one_for_that() {
-    use cairn::security::tls::settings::{AllowedSubjects, DialTlsSettings, ServerTrust, TlsProtocol};
+    use cairn_host::security::tls::settings::{AllowedSubjects, DialTlsSettings, ServerTrust, TlsProtocol};
     use std::path::PathBuf;
     let validate = |line: &str| {
         let arguments: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
@@ -548,7 +541,7 @@ fn members_are_dialled_with_the_certificate_of_peers_or_with_one_for_that() {
 // rule: AUTOC-2
 #[test]
 fn retention_is_hours_revisions_or_a_duration() {
-    use cairn::member::AutoCompaction::{Off, Periodic, Revision};
+    use cairn_member::AutoCompaction::{Off, Periodic, Revision};
     for (mode, retention, expected) in [
         ("periodic", "0", Off),
         ("periodic", "2", Periodic { period_ms: 7_200_000 }),

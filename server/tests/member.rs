@@ -6,7 +6,7 @@
 //! Never     sleeps: it waits for the expected event, within a time limit.
 
 use bytes::Bytes;
-use cairn::member::{Caller, EndReason, Member, Observer, StartError, WatchStream, config::MemberConfig};
+use cairn_member::{Caller, EndReason, Member, MemberOptions, Observer, StartError, WatchStream};
 use cairn_proto::{etcdserverpb as pb, mvccpb, serve};
 use cairn_tests::request::{all_keys, get, op, put};
 use pb::{request_op::Request, watch_request::RequestUnion};
@@ -23,11 +23,11 @@ fn run<T>(test: impl Future<Output = T>) -> T {
     runtime.expect("a runtime").block_on(bounded).expect("the test ends in time")
 }
 
-fn config(dir: &Path) -> MemberConfig {
-    MemberConfig::new(dir.to_path_buf(), 7)
+fn config(dir: &Path) -> MemberOptions {
+    MemberOptions::new(dir.to_path_buf(), 7)
 }
 
-async fn start(config: MemberConfig) -> Member {
+async fn start(config: MemberOptions) -> Member {
     Member::start(config, Arc::new(Quiet)).await.expect("it starts")
 }
 

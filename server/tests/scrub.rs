@@ -4,16 +4,16 @@
 //! Owns      a member whose store was damaged while it was stopped.
 //! Never     sleeps: it waits for the member's reports, within a time limit.
 
+mod log_lines;
+
 use bytes::Bytes;
-use cairn::member::{Member, Observer, config::MemberConfig};
 use cairn_engine::ScrubStep;
-use cairn_member::internal::track_writes;
+use cairn_member::{Member, MemberOptions, Observer, track_writes};
 use cairn_proto::{errors, etcdserverpb as pb, outcome::WriteOutcome};
 use std::{
     fs::OpenOptions,
     future::Future,
     os::unix::fs::FileExt,
-    panic::Location,
     path::Path,
     pin::pin,
     sync::{Arc, Mutex},
@@ -24,27 +24,21 @@ use tokio::sync::mpsc;
 const PAGE: u64 = 4096;
 const KEYS: usize = 400;
 
-/// Keeps the scrub's steps and the error lines, and reports the end of each pass with all bytes read so far.
+/// Keeps the scrub's steps and the log lines, and reports the end of each pass with all bytes read so far.
 struct ScrubEvents {
     steps: Mutex<ScrubStep>,
-    errors: Mutex<Vec<String>>,
+    lines: Mutex<mpsc::UnboundedReceiver<String>>,
     passes: mpsc::UnboundedSender<u64>,
 }
 
-#[expect(deprecated, reason = "released programs get their lines in this way")]
-impl Observer for ScrubEvents {
-    fn log(
-        &self,
-        _: &Location<'_>,
-        level: cairn::member::Level,
-        message: &str,
-        fields: &[(&'static str, String)],
-    ) {
-        if level == cairn::member::Level::Error {
-            self.errors.lock().expect("no panic").push(format!("{message} {fields:?}"));
-        }
+impl ScrubEvents {
+    fn error_lines(&self) -> Vec<String> {
+        let mut lines = self.lines.lock().expect("no panic");
+        std::iter::from_fn(|| lines.try_recv().ok()).filter(|line| line.starts_with("ERROR")).collect()
     }
+}
 
+impl Observer for ScrubEvents {
     fn scrubbed(&self, step: &ScrubStep) {
         let mut steps = self.steps.lock().expect("no panic");
         steps.bytes += step.bytes;
@@ -57,6 +51,7 @@ impl Observer for ScrubEvents {
 }
 
 fn run<T>(test: impl Future<Output = T>) -> T {
+    let _turn = log_lines::take_turn();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let bounded = async { tokio::time::timeout(Duration::from_secs(60), test).await };
     runtime.expect("a runtime").block_on(bounded).expect("the test ends in time")
@@ -64,8 +59,10 @@ fn run<T>(test: impl Future<Output = T>) -> T {
 
 async fn start(dir: &Path, bytes_s: u64) -> (Member, Arc<ScrubEvents>, mpsc::UnboundedReceiver<u64>) {
     let (passes, ended) = mpsc::unbounded_channel();
-    let events = Arc::new(ScrubEvents { steps: Mutex::default(), errors: Mutex::default(), passes });
-    let config = MemberConfig { scrub_bytes_s: bytes_s, ..MemberConfig::new(dir.to_path_buf(), 7) };
+    let events =
+        Arc::new(ScrubEvents { steps: Mutex::default(), lines: Mutex::new(log_lines::listen()), passes });
+    let mut config = MemberOptions::new(dir.to_path_buf(), 7);
+    config.flags.scrub_bytes_s = bytes_s;
     let member = Member::start(config, events.clone()).await.expect("it starts");
     (member, events, ended)
 }
@@ -181,7 +178,7 @@ fn damage_is_logged_with_its_place_raises_the_alarm_and_ends_nothing() {
         assert_eq!(raised, [(member.status().member_id.0, pb::AlarmType::Corrupt)]);
         let damage = events.steps.lock().expect("no panic").damage.clone();
         assert_eq!(damage.len(), 1, "{damage:?}");
-        let errors = events.errors.lock().expect("no panic").clone();
+        let errors = events.error_lines();
         assert_eq!(errors.len(), 1, "{errors:?}");
         for part in ["the scrub found damage", &format!("page {page}, tree rev"), "from-key", "to-key"] {
             assert!(errors[0].contains(part), "{}", errors[0]);

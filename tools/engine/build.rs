@@ -10,23 +10,16 @@ use std::{env, fs, io};
 use clap::{CommandFactory, ValueEnum};
 use clap_complete::Shell;
 
-#[allow(dead_code, unused_imports)] // the program reads the fields, and released programs use the aliases
+#[allow(dead_code)] // the program reads the fields
 #[path = "src/cli.rs"]
 mod cli;
 #[allow(dead_code)] // the program reads the fields
 #[path = "src/command_line.rs"]
 mod command_line;
-#[allow(dead_code)] // `cli` re-exports these types for released programs
-#[path = "src/compat"]
-mod compat {
-    pub mod command_line;
-}
 
 fn main() -> io::Result<()> {
     println!("cargo::rerun-if-changed=src/cli.rs");
     println!("cargo::rerun-if-changed=src/command_line.rs");
-    println!("cargo::rerun-if-changed=src/compat/cli.rs");
-    println!("cargo::rerun-if-changed=src/compat/command_line.rs");
     println!("cargo::rerun-if-changed=build.rs");
     let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets it for build scripts"));
     // OUT_DIR is target/PROFILE/build/PACKAGE/out.

@@ -10,7 +10,6 @@
 //! A file is a sequence of pages. Pages 0 and 1 are meta pages; the valid one with the higher transaction id counts. It
 //! names the root bucket, a B+tree whose values are the headers of the other buckets, each a B+tree of its own.
 
-mod compat;
 mod format;
 mod read;
 mod write;
@@ -18,6 +17,3 @@ mod write;
 pub use format::PAGE_BYTES;
 pub use read::{Bucket, Cursor, Database, ReadAt, ReadError};
 pub use write::{Layout, PairSink, WriteError};
-
-#[doc(hidden)]
-pub use crate::compat::aliases::root::*;

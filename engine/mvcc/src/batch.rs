@@ -13,8 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
-use cairn_engine::internal::HAS_DEBUG_ASSERTIONS;
-use cairn_engine::{CommitMeta, Error, WriteTxn};
+use cairn_engine::{CommitMeta, Error, HAS_DEBUG_ASSERTIONS, WriteTxn};
 
 use crate::attach::{attachment, keys_of_lease, next_key_of_lease};
 use crate::cell::{self, IndexCell, LiveKey};
@@ -58,22 +57,15 @@ pub struct Batch<'s> {
     pub(crate) meters: Meters,
 }
 
-/// The methods that only Cairn's own state machine uses on a [`Batch`].
-pub trait BatchExt {
+impl Batch<'_> {
     /// While `omit` is true, results lack the pairs that `prev_kv` asks for, which may not fit into memory. The writes
     /// and their events are the same, and so is the count of ranges.
-    fn omit_old_pairs(&mut self, omit: bool);
-
-    /// Estimates the memory that the changes so far take.
-    fn memory_bytes(&self) -> u64;
-}
-
-impl BatchExt for Batch<'_> {
-    fn omit_old_pairs(&mut self, omit: bool) {
+    pub fn omit_old_pairs(&mut self, omit: bool) {
         self.omits_old_pairs = omit;
     }
 
-    fn memory_bytes(&self) -> u64 {
+    /// Estimates the memory that the changes so far take.
+    pub fn memory_bytes(&self) -> u64 {
         self.memory_bytes
     }
 }

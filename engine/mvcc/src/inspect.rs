@@ -263,17 +263,15 @@ impl InspectedStore {
     }
 }
 
-/// The methods that only Cairn's own crates use on an [`InspectedStore`].
-pub trait InspectedStoreExt {
+impl InspectedStore {
     /// Calls `each` with the size of each change that [`InspectedStore::kept_changes`] gives, in the same order.
     ///
     /// # Errors
     /// Errors of the trees. A compressed value that cannot be decoded goes unnoticed.
-    fn kept_sizes<E: From<OpError>>(&self, each: impl FnMut(ChangeSize) -> Result<(), E>) -> Result<(), E>;
-}
-
-impl InspectedStoreExt for InspectedStore {
-    fn kept_sizes<E: From<OpError>>(&self, each: impl FnMut(ChangeSize) -> Result<(), E>) -> Result<(), E> {
+    pub fn kept_sizes<E: From<OpError>>(
+        &self,
+        each: impl FnMut(ChangeSize) -> Result<(), E>,
+    ) -> Result<(), E> {
         kept::each_size(&self.view, self.meta.compact, each)
     }
 }

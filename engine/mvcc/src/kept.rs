@@ -8,8 +8,7 @@
 
 use std::collections::BinaryHeap;
 
-use cairn_engine::internal::{CursorExt as _, plain_len};
-use cairn_engine::{Cursor, Result, Value, View};
+use cairn_engine::{Cursor, Result, Value, View, plain_len};
 
 use crate::index::{entry_of, record_at, record_of, revision_of};
 use crate::kv::{KvRef, RevisionRecord, pair_of};

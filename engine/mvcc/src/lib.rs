@@ -31,7 +31,6 @@ mod batch;
 mod branch;
 mod cell;
 mod compares;
-mod compat;
 mod counts;
 mod database;
 mod garbage;
@@ -43,8 +42,6 @@ mod history;
 mod holds;
 mod index;
 mod inspect;
-#[doc(hidden)]
-pub mod internal;
 mod kept;
 mod keyset;
 mod kv;
@@ -85,8 +82,12 @@ pub use database::{
     Condition, Database, DatabaseError, Entries, Entry, KeyChange, KeyHistory, Keys, Snapshot, Transaction,
     Watcher,
 };
+pub use kept::ChangeSize;
+pub use kv::is_mostly_key;
+pub use salvage::{KeyLoss, SalvagePlan, StoreLoss};
+pub use write_memory::change_bytes;
 
-// These are released and keep working, but few programs need them.
+// Cairn's other crates need these. They are no part of the documented API, and may change in any release.
 #[doc(hidden)]
 pub use {
     batch::Batch,
@@ -122,11 +123,3 @@ pub use {
     sweep::{PurgeWorker, SweepProgress},
     trees::{SCHEMA, SmallTree},
 };
-
-#[doc(hidden)]
-pub use crate::compat::aliases::root::*;
-
-/// The old name of [`InspectedStore`].
-#[deprecated(note = "use `InspectedStore`")]
-#[doc(hidden)]
-pub type Stored = InspectedStore;

@@ -12,8 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use cairn_engine::inspect::{HiddenKeys, Store as Checkpoint};
-use cairn_engine::internal::{StoreExt as _, TreePart};
+use cairn_engine::inspect::{HiddenKeys, Store as Checkpoint, TreePart};
 use cairn_engine::{Db, Result};
 
 use crate::index::{cell_of, revision_of};

@@ -7,7 +7,6 @@
 
 use std::sync::Arc;
 
-use cairn_engine::internal::DbExt as _;
 use cairn_engine::{Db, Result};
 
 use crate::batch::Batch;

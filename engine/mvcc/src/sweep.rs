@@ -12,8 +12,7 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use cairn_engine::failpoints::failpoint;
-use cairn_engine::internal::rechecking;
-use cairn_engine::{AppendKey, CommitSeq, Db, PurgeRequest, Result, View};
+use cairn_engine::{AppendKey, CommitSeq, Db, PurgeRequest, Result, View, rechecking};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::counts::{Counts, SharedCounts};

@@ -27,32 +27,19 @@ pub fn change_bytes(key: &[u8]) -> u64 {
     CHANGE_BYTES + KEY_COPIES * key.len() as u64
 }
 
-/// The methods that only Cairn's own server uses on a [`Reader`].
-pub trait ReaderExt {
+impl Reader {
     /// Returns true if no write to this store can take more than `bytes_max`. Reads no page.
-    fn is_small(&self, bytes_max: u64) -> bool;
+    pub fn is_small(&self, bytes_max: u64) -> bool {
+        let cost_per_byte = CHANGE_BYTES.div_ceil(REVISION_BYTES).max(KEY_COPIES + VALUE_COPIES);
+        self.live_bytes().is_ok_and(|live| live.unsigned_abs() <= bytes_max / cost_per_byte)
+    }
 
     /// Returns true if a write that changes these keys takes at most `bytes_max`. `prev_kv` marks those whose old
     /// values it reads.
     ///
     /// # Errors
     /// If the index cannot be read.
-    fn write_fits(&self, changed: &[DeleteOp], bytes_max: u64) -> Result<bool, OpError>;
-
-    /// Returns true if the end of this lease takes at most `bytes_max`.
-    ///
-    /// # Errors
-    /// If its keys cannot be read.
-    fn lease_fits(&self, lease: i64, bytes_max: u64) -> Result<bool, OpError>;
-}
-
-impl ReaderExt for Reader {
-    fn is_small(&self, bytes_max: u64) -> bool {
-        let cost_per_byte = CHANGE_BYTES.div_ceil(REVISION_BYTES).max(KEY_COPIES + VALUE_COPIES);
-        self.live_bytes().is_ok_and(|live| live.unsigned_abs() <= bytes_max / cost_per_byte)
-    }
-
-    fn write_fits(&self, changed: &[DeleteOp], bytes_max: u64) -> Result<bool, OpError> {
+    pub fn write_fits(&self, changed: &[DeleteOp], bytes_max: u64) -> Result<bool, OpError> {
         let trees = self.snapshot();
         let mut counted = KeySet::default();
         let mut bytes = 0;
@@ -73,7 +60,11 @@ impl ReaderExt for Reader {
         Ok(bytes <= bytes_max)
     }
 
-    fn lease_fits(&self, lease: i64, bytes_max: u64) -> Result<bool, OpError> {
+    /// Returns true if the end of this lease takes at most `bytes_max`.
+    ///
+    /// # Errors
+    /// If its keys cannot be read.
+    pub fn lease_fits(&self, lease: i64, bytes_max: u64) -> Result<bool, OpError> {
         let mut bytes = 0;
         scan_lease(&self.snapshot(), lease, |key| {
             bytes += change_bytes(key);

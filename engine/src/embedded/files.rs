@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 
 use super::anchor::AnchoredVfs;
 use crate::commit::CommitMeta;
-use crate::db::{Db, open_if};
+use crate::db::Db;
 use crate::error::{Corruption, Error, Result};
 use crate::io::{FileLock, OpenHow, VFile, Vfs};
 use crate::options::Options;
@@ -105,7 +105,8 @@ impl StoreFiles {
         }
         if exists(&*vfs, &tree_file)? {
             drop(locked);
-            let (db, recovered) = open_if(dir, schema, options, |found| check_log(&*vfs, &wal_dir, found))?;
+            let (db, recovered) =
+                Db::open_if(dir, schema, options, |found| check_log(&*vfs, &wal_dir, found))?;
             let tree = log_vfs.anchor()?;
             let (wal, _) = Wal::open(&wal_dir, wal_options, evidence_of(&recovered))?;
             if kind == EmbeddedKind::Database {

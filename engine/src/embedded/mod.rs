@@ -37,14 +37,13 @@ use crate::commit::CommitSeq;
 use crate::error::{Error, Result};
 use crate::options::Options;
 use crate::wal::{Entry, Record};
-use files::{EMBEDDED_TERM, EmbeddedKind, StoreFiles};
+pub use files::{EMBEDDED_TERM, EmbeddedKind, StoreFiles, check_embedded_log};
 pub use read::{RevisionScan, RevisionView};
-use revision_log::{COMPACT, WRITE, purge, replay_revisions};
-use revision_tree::{REVISION_SCHEMA, key_of};
-use upkeep::UpkeepThread;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::embedded::*;
+pub use revision_log::replay_revisions;
+use revision_log::{COMPACT, WRITE, purge};
+pub use revision_tree::REVISION_SCHEMA;
+use revision_tree::key_of;
+pub use upkeep::{Maintenance, MaintenanceStep, UpkeepThread};
 
 /// A checkpoint only appends to the tree, so small ones write no more than large ones. With them the WAL soon uses its
 /// segments again, and an open replays little.

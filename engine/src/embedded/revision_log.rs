@@ -54,8 +54,10 @@ pub fn replay_revisions(db: &Db, wal_dir: &Path, entries: &[Entry]) -> Result<()
     Ok(())
 }
 
-pub fn revision_view(view: View) -> RevisionView {
-    RevisionView(view)
+impl RevisionView {
+    pub fn new(view: View) -> RevisionView {
+        RevisionView(view)
+    }
 }
 
 pub(super) fn purge(db: &Db, oldest: u64, after: CommitSeq) {

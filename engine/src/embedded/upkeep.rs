@@ -18,13 +18,11 @@ use std::time::{Duration, Instant};
 
 use super::files::StoreFiles;
 use crate::db::{CheckpointReason, Db};
-use crate::db_ext::DbExt as _;
 use crate::error::{Error, Result};
 use crate::io::{Budget, Progress};
 use crate::logsize::LogSize;
 use crate::recover::FILE_NAME;
 use crate::shrink::{ShrinkStep, ShrinkUrgency};
-use crate::wal::upkeep::WalExt as _;
 
 /// How long the idle thread waits before it looks for work.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

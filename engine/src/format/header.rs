@@ -14,9 +14,6 @@
 use super::{DecodeError, crc};
 use crate::page::{PAGE_BYTES, PageId};
 
-#[doc(hidden)]
-pub use crate::compat::aliases::format_header::*;
-
 /// Bytes before the table of page checksums.
 pub const HEADER_BYTES: usize = 64;
 /// The maximum number of pages of one extent: the table of their checksums must fit the first page.

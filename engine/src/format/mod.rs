@@ -13,9 +13,6 @@ pub mod node;
 pub mod slot;
 pub mod superblock;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::format::*;
-
 /// What is wrong, and at which offset in the extent. The reader adds the file, the page and the tree.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DecodeError {

@@ -23,9 +23,6 @@ use super::header::{
 };
 use crate::page::{NODE_PTR_BYTES, NodePtr, PAGE_BYTES};
 
-#[doc(hidden)]
-pub use crate::compat::aliases::format_node::*;
-
 /// The longest key that its node stores whole.
 pub const KEY_INLINE_MAX: usize = 1024;
 /// The number of bytes that a node stores of a longer key.

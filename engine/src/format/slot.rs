@@ -15,9 +15,6 @@ use crate::commit::{CommitMeta, OWNER_META_BYTES_MAX};
 use crate::page::{PAGE_BYTES, PageId, TREE_ROOT_BYTES, TreeRoot};
 use crate::schema::TREES_MAX;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::format_slot::*;
-
 /// Slots in the ring.
 pub const SLOTS: u64 = 4;
 

@@ -10,9 +10,6 @@
 use crate::page::PAGE_BYTES;
 use crate::schema::InstallId;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::format_superblock::*;
-
 /// The format that this build writes and reads.
 pub const FORMAT: u32 = 1;
 

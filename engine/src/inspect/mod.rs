@@ -20,6 +20,7 @@ mod scrub;
 pub use check::{Findings, HiddenKeys};
 pub use copy::CheckpointCopy;
 pub use page::{ExtentInfo, PageRole};
+pub use salvage::TreePart;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -40,9 +41,6 @@ use crate::recover::{FILE_NAME, SlotRing, match_schema, read_superblock};
 use crate::schema::{ResolvedSchema, Schema};
 use crate::treefile::TreeFile;
 use crate::view::View;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::inspect::*;
 
 /// A look that the writer overtakes begins again, at most this many times.
 const ATTEMPTS_MAX: u32 = 20;

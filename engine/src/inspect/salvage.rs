@@ -25,35 +25,20 @@ pub enum TreePart<'s> {
     Hidden(HiddenKeys),
 }
 
-/// The methods that only Cairn's own tools use on a [`Store`].
-pub trait StoreExt: Sized {
+impl Store {
     /// Opens the newest checkpoint that has a whole commit slot, even if its roots are corrupt.
     ///
     /// # Errors
     /// As [`Store::open`].
-    fn open_damaged(vfs: &Arc<dyn Vfs>, path: PathBuf, schema: Schema) -> Result<Self>;
+    pub fn open_damaged(vfs: &Arc<dyn Vfs>, path: PathBuf, schema: Schema) -> Result<Store> {
+        Store::open_by(vfs, path, schema, SlotChoice::Newest)
+    }
 
     /// Calls `each` for the readable entries and the unreadable ranges among `keys`, in order.
     ///
     /// # Errors
     /// Those of `each`.
-    fn salvage(
-        &self,
-        tree: &TreeDef,
-        keys: &HiddenKeys,
-        each: &mut dyn FnMut(TreePart<'_>) -> Result<()>,
-    ) -> Result<()>;
-
-    /// Returns true if each dictionary has a copy that can be read.
-    fn has_all_dictionaries(&self) -> bool;
-}
-
-impl StoreExt for Store {
-    fn open_damaged(vfs: &Arc<dyn Vfs>, path: PathBuf, schema: Schema) -> Result<Store> {
-        Store::open_by(vfs, path, schema, SlotChoice::Newest)
-    }
-
-    fn salvage(
+    pub fn salvage(
         &self,
         tree: &TreeDef,
         keys: &HiddenKeys,
@@ -82,7 +67,8 @@ impl StoreExt for Store {
         walk.walk(&checkpoint.roots[tree_index])
     }
 
-    fn has_all_dictionaries(&self) -> bool {
+    /// Returns true if each dictionary has a copy that can be read.
+    pub fn has_all_dictionaries(&self) -> bool {
         let source = self.checkpoint.dictionary_source();
         self.checkpoint
             .dictionaries()

@@ -37,6 +37,6 @@ pub use self::std::StdVfs;
 pub(crate) use self::sys::prefetch;
 pub use self::sys::{SIGBUS_EXIT_CODE, install_sigbus_handler, kernel_page_bytes};
 pub use self::vfs::{DiskSpace, FileLock, OpenHow, VFile, Vfs};
-
-#[doc(hidden)]
-pub use crate::compat::aliases::io::*;
+pub use descriptors::is_out_of_descriptors;
+pub use new_file::{CreateError, Leftover, PRIVATE_MODE, SHARED_MODE, create, discard, parent_of, rename};
+pub use replace::{FileAccess, ReplaceOptions, TempName, replace_file};

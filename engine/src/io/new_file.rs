@@ -2,7 +2,6 @@
 //! The steps of a new file that is written under a temporary name.
 //!
 //! `replace_file` takes these steps for content that is in memory. A command that streams a snapshot takes them itself.
-//! The tool `engine` has released the public items of this file, so they must stay compatible.
 //!
 //! Owns      the creation of that file, and the lock on it that distinguishes a running command from a leftover.
 //! Holds     1. the file is new, so it has the mode that was asked for, and no link leads from it to another file;

@@ -55,6 +55,3 @@ pub use self::fault::Fault;
 pub use self::interleaved::InterleavedVfs;
 pub use self::vfs::{CallCounts, SimVfs};
 pub use crate::random::SplitMix;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::sim::*;

@@ -305,18 +305,18 @@ impl SimVfs {
     fn state(&self) -> MutexGuard<'_, VfsState> {
         self.0.lock()
     }
-}
 
-/// Makes one byte of a file that exists fail with EIO, as a bad sector does, until it is written again.
-pub fn make_unreadable(disk: &SimVfs, path: &Path, offset: u64) {
-    let mut state = disk.state();
-    let ino = *state.cache.names.get(path).expect("the file exists");
-    state.unreadable.push((ino, offset));
-}
+    /// Makes an open fail with EMFILE while this many files are open.
+    pub fn limit_open_files(&self, open_files_max: usize) {
+        self.state().open_files_max = Some(open_files_max);
+    }
 
-/// Makes an open fail with EMFILE while this many files are open.
-pub fn limit_open_files(disk: &SimVfs, open_files_max: usize) {
-    disk.state().open_files_max = Some(open_files_max);
+    /// Makes one byte of a file that exists fail with EIO, as a bad sector does, until it is written again.
+    pub fn make_unreadable(&self, path: &Path, offset: u64) {
+        let mut state = self.state();
+        let ino = *state.cache.names.get(path).expect("the file exists");
+        state.unreadable.push((ino, offset));
+    }
 }
 
 impl VfsState {

@@ -33,9 +33,6 @@ use crate::page::{PAGE_BYTES, PageId, TREE_ROOT_BYTES, TreeRoot};
 use crate::schema::TREES_MAX;
 use crate::space::FIRST_DATA;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::snapshot_format::*;
-
 /// The format that this build writes and reads.
 pub const FORMAT: u32 = 1;
 

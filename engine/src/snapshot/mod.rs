@@ -19,6 +19,7 @@ mod send;
 mod whole;
 mod window;
 
+pub use copy::backup_through;
 pub use copy::{
     BackupHead, BackupSummary, CopyPhase, CopyProgress, RestoreLog, RestoreTo, backup, clone_store,
     is_backup, read_head, restore,
@@ -26,6 +27,3 @@ pub use copy::{
 pub use files::BackupFiles;
 pub use receive::{InstalledStore, ReceivedSnapshot, SnapshotReceiver};
 pub use send::{Snapshot, SnapshotLimits, SnapshotStream, StreamPosition};
-
-#[doc(hidden)]
-pub use crate::compat::aliases::snapshot::*;

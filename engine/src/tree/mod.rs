@@ -45,9 +45,6 @@ use crate::error::{Corruption, Error};
 use crate::format::DecodeError;
 use crate::page::{PAGE_BYTES, PageId};
 
-#[doc(hidden)]
-pub use crate::compat::aliases::tree::*;
-
 /// The weight of an entry. It makes counting a range possible without a walk.
 #[derive(Clone, Copy, Debug)]
 pub enum Weight {

@@ -14,9 +14,6 @@ use super::recover::{Evidence, ReadExtent, RecoveredLog, recover};
 use super::segment::{BLOCK, BLOCK_BYTES, SegmentHeader, segment_name, u32_at, u64_at};
 use crate::error::Error;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::wal_fuzz::*;
-
 /// The member that owns the WALs in the inputs.
 pub const MEMBER_ID: u64 = 1;
 

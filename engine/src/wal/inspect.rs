@@ -80,11 +80,6 @@ enum SegmentContent {
     Copy(Bytes),
 }
 
-/// Returns the corruption of a WAL that costs no entry which its tree file lacks.
-pub fn harmless_log_damage(log: &LogInspector) -> &[Error] {
-    log.segments.last().map_or(&[], |newest| &newest.harmless)
-}
-
 /// One batch of a WAL.
 #[derive(Clone, Debug)]
 pub struct BatchInfo {
@@ -115,16 +110,6 @@ pub(super) struct SegmentReader<'v> {
     contents: Vec<Option<(SegmentContent, u64)>>,
     others: Vec<(PathBuf, u64)>,
     marker: Option<EndMarker>,
-}
-
-/// Reads a WAL that a member would refuse because it lacks entries. Its batches continue after each gap.
-///
-/// # Errors
-/// [`Error::Corrupt`] if the corruption hides where the batches continue.
-pub fn inspect_across_gaps(vfs: &dyn Vfs, dir: &Path) -> Result<LogInspector> {
-    let mut reader = SegmentReader::start(vfs, dir)?;
-    let (member_id, found) = reader.survey(dir, None)?;
-    reader.into_inspector(member_id, found)
 }
 
 impl LogInspector {
@@ -265,6 +250,21 @@ impl LogInspector {
             end = Some(broken);
         }
         Ok(None)
+    }
+
+    /// Reads a WAL that a member would refuse because it lacks entries. Its batches continue after each gap.
+    ///
+    /// # Errors
+    /// [`Error::Corrupt`] if the corruption hides where the batches continue.
+    pub fn open_across_gaps(vfs: &dyn Vfs, dir: &Path) -> Result<LogInspector> {
+        let mut reader = SegmentReader::start(vfs, dir)?;
+        let (member_id, found) = reader.survey(dir, None)?;
+        reader.into_inspector(member_id, found)
+    }
+
+    /// Returns the corruption of a WAL that costs no entry which its tree file lacks.
+    pub fn harmless_damage(&self) -> &[Error] {
+        self.segments.last().map_or(&[], |newest| &newest.harmless)
     }
 }
 

@@ -40,7 +40,7 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 
 use self::cache::EntryCache;
-use self::end::{END_MARKER_FILE, EndMarker, LostEnd, lost_end};
+use self::end::{EndMarker, lost_end};
 use self::files::{LogFiles, SegmentFile};
 use self::index::{BatchMap, LogOutline};
 use self::on_demand::{OnDemandFile, is_piled_up};
@@ -55,9 +55,11 @@ pub use self::inspect::{BatchInfo, LogInspector, LogRecord, SegmentInfo};
 pub use self::part::LogPart;
 pub use self::recover::{Evidence, TailState};
 pub use self::salvage::{Salvage, salvage};
-
-#[doc(hidden)]
-pub use crate::compat::aliases::wal::*;
+pub use end::{END_MARKER_FILE, LostEnd};
+pub use join::{EntryPool, JoinError, LogSurvey};
+pub use salvage::salvage_with_install;
+pub use segment::is_spare;
+pub use upkeep::WalScrubStep;
 
 /// The records of one [`Wal::append`]. They become durable together or not at all.
 pub type RecordBatch = Vec<Record>;

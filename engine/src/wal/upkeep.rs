@@ -25,55 +25,31 @@ pub struct WalScrubStep {
     pub next_index: Option<u64>,
 }
 
-/// The methods that only Cairn's own server uses on a [`Wal`].
-pub trait WalExt {
+impl Wal {
     /// Returns the corrupt blocks that the open has rebuilt.
-    fn repaired_at_open(&self) -> &[Corruption];
+    pub fn repaired_at_open(&self) -> &[Corruption] {
+        &self.repaired
+    }
 
     /// Returns what the WAL lacks if it is a copy that ends before its original did.
-    fn lost_end_of_copy(&self) -> Option<&LostEnd>;
+    pub fn lost_end_of_copy(&self) -> Option<&LostEnd> {
+        self.lost_end.as_ref()
+    }
 
     /// Records in a file of its own how far the WAL is durable, with one small write and no sync. An open then refuses
     /// a WAL that corruption has truncated before this point.
     ///
     /// # Errors
     /// A failure costs only that protection, and the call may be retried.
-    fn mark_end(&self) -> Result<()>;
+    pub fn mark_end(&self) -> Result<()> {
+        self.writer.lock().mark_end(&self.files, self.options.member_id)
+    }
 
     /// Reads about `budget` of the entries from `index` on from the disk, and repairs their corrupt blocks.
     ///
     /// # Errors
     /// A failed write is fatal.
-    fn scrub(&self, index: u64, budget: Budget) -> Result<WalScrubStep>;
-
-    /// Continues the WAL in a new file. All older ones are removed at their release, and never recycled. The caller
-    /// must be the thread that releases segments.
-    ///
-    /// # Errors
-    /// As [`Wal::sync`].
-    fn begin_erasure(&self) -> Result<()>;
-
-    /// Returns true once the files from before [`begin_erasure`](WalExt::begin_erasure) are durably removed.
-    ///
-    /// # Errors
-    /// If the directory cannot be synced.
-    fn is_erased(&self) -> Result<bool>;
-}
-
-impl WalExt for Wal {
-    fn repaired_at_open(&self) -> &[Corruption] {
-        &self.repaired
-    }
-
-    fn lost_end_of_copy(&self) -> Option<&LostEnd> {
-        self.lost_end.as_ref()
-    }
-
-    fn mark_end(&self) -> Result<()> {
-        self.writer.lock().mark_end(&self.files, self.options.member_id)
-    }
-
-    fn scrub(&self, index: u64, budget: Budget) -> Result<WalScrubStep> {
+    pub fn scrub(&self, index: u64, budget: Budget) -> Result<WalScrubStep> {
         let Some((segment, batches)) = self.batches_from(index, budget) else {
             return Ok(WalScrubStep::default());
         };
@@ -105,7 +81,12 @@ impl WalExt for Wal {
         Ok(step)
     }
 
-    fn begin_erasure(&self) -> Result<()> {
+    /// Continues the WAL in a new file. All older ones are removed at their release, and never recycled. The caller
+    /// must be the thread that releases segments.
+    ///
+    /// # Errors
+    /// As [`Wal::sync`].
+    pub fn begin_erasure(&self) -> Result<()> {
         // A spare may be a former segment.
         self.give_back_spares()?;
         let seq = self.change_segment_now(0)?;
@@ -113,7 +94,11 @@ impl WalExt for Wal {
         Ok(())
     }
 
-    fn is_erased(&self) -> Result<bool> {
+    /// Returns true once the files from before [`begin_erasure`](Wal::begin_erasure) are durably removed.
+    ///
+    /// # Errors
+    /// If the directory cannot be synced.
+    pub fn is_erased(&self) -> Result<bool> {
         let shared = self.shared();
         if shared.segments[0].segment.seq < shared.erased_below_seq {
             return Ok(false);

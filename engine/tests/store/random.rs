@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use cairn_engine::internal::DbExt as _;
 use cairn_engine::io::{Budget, Progress, StdVfs, Vfs};
 use cairn_engine::sim::{SimVfs, SplitMix};
 use cairn_engine::{CommitSeq, Db, Options, PageSourceKind, PurgeRequest, ShrinkStep, ShrinkUrgency, View};

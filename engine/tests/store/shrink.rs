@@ -5,7 +5,6 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use cairn_engine::internal::DbExt as _;
 use cairn_engine::io::{Budget, Progress, Vfs};
 use cairn_engine::sim::{SimVfs, SplitMix};
 use cairn_engine::{Db, PurgeRequest, ShrinkStep, ShrinkUrgency};

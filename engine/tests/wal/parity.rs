@@ -3,13 +3,11 @@
 
 use std::path::{Path, PathBuf};
 
-use cairn_engine::internal::{
-    END_MARKER_FILE, EntryPool, JoinError, LogSurvey, WalExt as _, harmless_log_damage, make_unreadable,
-};
 use cairn_engine::io::{Budget, Vfs as _};
 use cairn_engine::sim::SimVfs;
 use cairn_engine::wal::{
-    Entry, Evidence, HardState, LogInspector, LogRecord, Record, Wal, WalOptions, salvage,
+    END_MARKER_FILE, Entry, EntryPool, Evidence, HardState, JoinError, LogInspector, LogRecord, LogSurvey,
+    Record, Wal, WalOptions, salvage,
 };
 use cairn_engine::{Error, Result};
 
@@ -96,7 +94,7 @@ fn any_one_damaged_block_costs_no_entry_and_no_vote_and_is_repaired_on_the_disk(
                 let opened = open(&disk, 0).expect(&place);
                 assert!(entries(&opened) == entries(&wal), "{place}");
                 assert_eq!(opened.state().1, LAST_VOTE, "{place}");
-                assert!(harmless_log_damage(&inspect(&disk.after_power_loss())).is_empty(), "{place}");
+                assert!(inspect(&disk.after_power_loss()).harmless_damage().is_empty(), "{place}");
             }
         }
     }
@@ -207,7 +205,7 @@ fn one_block_that_the_disk_cannot_read_costs_nothing_and_two_cut_nothing() {
     for segment in inspect(&sound).segments {
         for block in (0..segment.file_bytes).step_by(BLOCK as usize) {
             let disk = sound.after_power_loss();
-            make_unreadable(&disk, &segment.path, block);
+            disk.make_unreadable(&segment.path, block);
             let opened = open(&disk, 0).unwrap_or_else(|error| panic!("block {block}: {error}"));
             assert!(entries(&opened) == entries(&wal), "block {block} of segment {}", segment.seq);
             assert_eq!(opened.state().1, LAST_VOTE);
@@ -215,8 +213,8 @@ fn one_block_that_the_disk_cannot_read_costs_nothing_and_two_cut_nothing() {
     }
     let disk = sound.after_power_loss();
     let (path, batch, parity) = place_of(&disk, 8, 1);
-    make_unreadable(&disk, &path, batch);
-    make_unreadable(&disk, &path, parity);
+    disk.make_unreadable(&path, batch);
+    disk.make_unreadable(&path, parity);
     assert!(matches!(open(&disk, 8), Err(Error::Io(_))));
 }
 

@@ -317,11 +317,11 @@ impl Channel {
             }
         }
     }
-}
 
-/// Returns a channel whose logins, leases and locks have connections of their own.
-pub fn with_control_connections(channel: &Channel) -> Channel {
-    Channel { control: Some(Arc::new(ControlPool::beside(&channel.pool))), ..channel.clone() }
+    /// Returns a channel whose logins, leases and locks have connections of their own.
+    pub fn with_control_connections(&self) -> Channel {
+        Channel { control: Some(Arc::new(ControlPool::beside(&self.pool))), ..self.clone() }
+    }
 }
 
 fn token_in(login: Result<tonic::Response<AuthenticateResponse>, Status>) -> Result<Option<String>, Status> {

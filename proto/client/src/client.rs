@@ -7,9 +7,6 @@
 
 use crate::{
     Channel, ConnectionOptions, Credentials, Endpoint, EndpointAddress, LeaseSession, Lock, ResumingWatcher,
-    channel::with_control_connections,
-    cluster_id::check_one_cluster,
-    connection::with_balanced_endpoints,
     retry,
     tls_dialer::TlsDialer,
     tls_files::TlsFiles,
@@ -119,16 +116,16 @@ impl ClientBuilder {
             keep_alive_timeout: KEEP_ALIVE_TIMEOUT,
             ..ConnectionOptions::default()
         };
-        let channel = Channel::new(endpoints, Arc::new(dialer), with_balanced_endpoints(options));
+        let channel = Channel::new(endpoints, Arc::new(dialer), options.with_balanced_endpoints());
         let client =
             Client { channel: channel.with_credentials(credentials).with_retry_timeout(timeout), timeout };
         let connected = client.limit(async { Ok(client.channel.connect().await?) }).await;
         // A refused certificate says more than the timeout in which it was tried again.
         connected.map_err(|timeout| client.channel.last_failure().map_or(timeout, Status::from))?;
         client.limit(client.channel.log_in()).await?;
-        check_one_cluster(&client.channel).await?;
+        client.channel.check_one_cluster().await?;
         // No transfer was in the way of the first login, so it has needed no second connection.
-        Ok(Client { channel: with_control_connections(&client.channel), timeout })
+        Ok(Client { channel: client.channel.with_control_connections(), timeout })
     }
 }
 

@@ -32,26 +32,29 @@ struct AnyResponse {
     header: Option<pb::ResponseHeader>,
 }
 
-/// Compares the cluster IDs of the endpoints that respond now.
-///
-/// # Errors
-/// `InvalidArgument` if two of them serve different clusters.
-pub async fn check_one_cluster(channel: &Channel) -> Result<(), Status> {
-    if channel.endpoints().len() < 2 {
-        return Ok(());
-    }
-    let token = channel.tokens.current().and_then(|token| token.header);
-    // A status is cheap, and counts against no rate limit. But a member of a replaced cluster, which serves nothing
-    // else, has one too.
-    let suspected = compare(channel, token.as_ref(), STATUS, &pb::StatusRequest {}).await;
-    let result = match suspected {
-        Ok(()) => Ok(()),
-        Err(_) => {
-            compare(channel, token.as_ref(), MEMBER_LIST, &pb::MemberListRequest { linearizable: true }).await
+impl Channel {
+    /// Compares the cluster IDs of the endpoints that respond now.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if two of them serve different clusters.
+    pub async fn check_one_cluster(&self) -> Result<(), Status> {
+        if self.endpoints().len() < 2 {
+            return Ok(());
         }
-    };
-    channel.pool.begin_at_random_endpoint();
-    result
+        let token = self.tokens.current().and_then(|token| token.header);
+        // A status is cheap, and counts against no rate limit. But a member of a replaced cluster, which serves nothing
+        // else, has one too.
+        let suspected = compare(self, token.as_ref(), STATUS, &pb::StatusRequest {}).await;
+        let result = match suspected {
+            Ok(()) => Ok(()),
+            Err(_) => {
+                compare(self, token.as_ref(), MEMBER_LIST, &pb::MemberListRequest { linearizable: true })
+                    .await
+            }
+        };
+        self.pool.begin_at_random_endpoint();
+        result
+    }
 }
 
 async fn compare(

@@ -111,11 +111,11 @@ impl ConnectionOptions {
             _ => usize::MAX,
         }
     }
-}
 
-/// Returns options for endpoints that may be load balancers, or names of several members.
-pub fn with_balanced_endpoints(options: ConnectionOptions) -> ConnectionOptions {
-    ConnectionOptions { is_balanced: true, ..options }
+    /// Returns options for endpoints that may be load balancers, or names of several members.
+    pub fn with_balanced_endpoints(self) -> ConnectionOptions {
+        ConnectionOptions { is_balanced: true, ..self }
+    }
 }
 
 /// An open connection. A task of its own drives it until this value is dropped.

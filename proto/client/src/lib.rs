@@ -10,8 +10,6 @@
 //! -->
 
 #[doc(hidden)]
-pub mod internal;
-#[doc(hidden)]
 pub mod queue;
 #[doc(hidden)]
 pub mod race;
@@ -43,11 +41,13 @@ mod watcher;
 pub use channel::Channel;
 pub use client::{Client, ClientBuilder};
 pub use lock::Lock;
+pub use retry::outdated_stream_token;
 pub use session::{LeaseSession, SessionEnd};
+pub use tls_dialer::TlsDialer;
 pub use transaction::{Condition, Transaction};
 pub use watcher::ResumingWatcher;
 
-// These are released and keep working, but few programs need them.
+// Cairn's other crates need these. They are no part of the documented API, and may change in any release.
 #[doc(hidden)]
 pub use {
     auth::Credentials,

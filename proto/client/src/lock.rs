@@ -99,12 +99,14 @@ impl Lock {
     }
 }
 
-/// Like [`Lock::lost`], for a caller that has joined the queue itself.
-pub async fn wait_until_lost(session: &mut LeaseSession, head: &queue::QueueHead) {
-    let channel = session.channel().for_control_calls();
-    tokio::select! {
-        () = session.in_doubt() => {}
-        () = deleted_or_unreadable(&channel, head) => {}
+impl LeaseSession {
+    /// Like [`Lock::lost`], for a caller that has joined the queue itself.
+    pub async fn wait_until_lost(&mut self, head: &queue::QueueHead) {
+        let channel = self.channel().for_control_calls();
+        tokio::select! {
+            () = self.in_doubt() => {}
+            () = deleted_or_unreadable(&channel, head) => {}
+        }
     }
 }
 

@@ -24,7 +24,7 @@ const RESPONSE_TIME_FACTOR: u32 = 4;
 const ADDRESSES_MAX: usize = 16;
 const HUNG_ATTEMPTS_MAX: usize = 8;
 
-static RESOLVER: OnceLock<resolved::Resolver> = OnceLock::new();
+static RESOLVER: OnceLock<Resolver> = OnceLock::new();
 
 /// Connects to a host and a port.
 ///
@@ -34,27 +34,23 @@ pub async fn connect(authority: &str) -> io::Result<TcpStream> {
     connect_first(resolve(authority).await?, TcpStream::connect).await
 }
 
-pub(crate) mod resolved {
-    use super::{BoxFuture, RESOLVER, SocketAddr, TcpStream, connect_first, interleave_families, io};
+/// Returns the addresses of a host and a port.
+pub type Resolver = fn(&str) -> BoxFuture<'_, io::Result<Vec<SocketAddr>>>;
 
-    /// Returns the addresses of a host and a port.
-    pub type Resolver = fn(&str) -> BoxFuture<'_, io::Result<Vec<SocketAddr>>>;
+/// Makes all clients of this process use `resolver` instead of tokio's. Only the first call counts.
+pub fn set_resolver(resolver: Resolver) {
+    RESOLVER.get_or_init(|| resolver);
+}
 
-    /// Makes all clients of this process use `resolver` instead of tokio's. Only the first call counts.
-    pub fn set_resolver(resolver: Resolver) {
-        RESOLVER.get_or_init(|| resolver);
-    }
-
-    /// Like [`connect`](super::connect), for a caller that has resolved the name, and creates its own sockets.
-    ///
-    /// # Errors
-    /// If no address answers: the error of the address that failed last.
-    pub async fn connect_resolved<F: Future<Output = io::Result<TcpStream>>>(
-        addresses: Vec<SocketAddr>,
-        connect: impl Fn(SocketAddr) -> F,
-    ) -> io::Result<TcpStream> {
-        connect_first(interleave_families(addresses.into_iter()), connect).await
-    }
+/// Like [`connect`](connect), for a caller that has resolved the name, and creates its own sockets.
+///
+/// # Errors
+/// If no address answers: the error of the address that failed last.
+pub async fn connect_resolved<F: Future<Output = io::Result<TcpStream>>>(
+    addresses: Vec<SocketAddr>,
+    connect: impl Fn(SocketAddr) -> F,
+) -> io::Result<TcpStream> {
+    connect_first(interleave_families(addresses.into_iter()), connect).await
 }
 
 /// Returns the addresses of a host and a port, in the order in which they are tried.

@@ -68,7 +68,7 @@ impl TlsFiles {
 }
 
 fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, Status> {
-    cairn_tls::internal::read_certificates(file).map_err(|error| unusable(file, error))
+    cairn_tls::read_certificates(file).map_err(|error| unusable(file, error))
 }
 
 fn unusable(file: &Path, cause: impl Display) -> Status {

@@ -5,10 +5,9 @@
 //! Holds     the member with the highest term says who leads.
 //! Never     calls a state good or bad: `diagnosis` does.
 
-use crate::internal::NAME_SETTING;
 use crate::{
-    BackupFacts, ClusterEvent, ClusterFacts, EventKind, LaggingWatcher, Load, MemberFacts, Presence, Role,
-    Sample, ShownCertificate, SlowRequest, Standby,
+    BackupFacts, ClusterEvent, ClusterFacts, EventKind, LaggingWatcher, Load, MemberFacts, NAME_SETTING,
+    Presence, Role, Sample, ShownCertificate, SlowRequest, Standby,
 };
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -18,7 +17,6 @@ const RECENT_SECONDS: f64 = 30.0;
 
 /// The sums of a member's newest samples.
 #[derive(Clone, Copy, Default, Debug)]
-#[non_exhaustive]
 pub struct RecentActivity {
     pub seconds: f64,
     pub syncs: u64,

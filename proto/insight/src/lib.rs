@@ -3,14 +3,11 @@
 //!
 //! Owns      the services `Insight`, `History`, `Certificates` and `Settings` of `cairnpb`, the diagnosis of the facts,
 //!           and the lines of the audit log.
-//! Holds     every type can get new fields. [`message!`] builds one outside this crate.
 //! Never     opens a socket or a file, or reads a clock.
 
 pub mod audit;
 mod cluster;
 pub mod diagnosis;
-#[doc(hidden)]
-pub mod internal;
 mod load;
 mod members_file;
 pub mod text;
@@ -26,18 +23,6 @@ pub use generated::*;
 pub use load::REQUEST_BYTES;
 pub use members_file::MembersFile;
 
-/// Builds a `#[non_exhaustive]` struct like a literal. The other fields get their defaults.
-#[macro_export]
-macro_rules! message {
-    (@value $field:ident) => { $field };
-    (@value $field:ident $value:expr) => { $value };
-    ($type:path { $($field:ident $(: $value:expr)?),* $(,)? }) => {{
-        let mut message = <$type>::default();
-        $(message.$field = $crate::message!(@value $field $($value)?);)*
-        message
-    }};
-}
-
 /// Writes the name of an enum's value, which a message holds as a number.
 fn serialize_enum<E, S>(number: &i32, serializer: S) -> Result<S::Ok, S::Error>
 where
@@ -46,3 +31,9 @@ where
 {
     E::try_from(*number).unwrap_or_default().serialize(serializer)
 }
+
+/// The cluster setting with the name that people see.
+pub const NAME_SETTING: &str = "cluster-name";
+
+/// A member's refusal of a caller from another cluster begins with these words of etcd.
+pub const CLUSTER_MISMATCH: &str = "cluster ID mismatch";

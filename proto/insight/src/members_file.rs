@@ -11,7 +11,6 @@ const FORMER_MAX: usize = 64;
 
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct MembersFile {
     /// In hexadecimal, like the id of the member that has written the file.
     pub cluster_id: String,

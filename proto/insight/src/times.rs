@@ -12,7 +12,6 @@ const STEP_TOLERANCE_S: i64 = 1;
 
 /// Why the marks do not determine the revision of a time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum UnknownTime {
     NoMarks,
     /// The time lies before this first mark.

@@ -9,8 +9,6 @@
 mod authorities;
 mod chain;
 mod identity;
-#[doc(hidden)]
-pub mod internal;
 mod keys;
 mod pem;
 mod reasons;
@@ -21,6 +19,8 @@ pub mod x509;
 pub use authorities::{TrustStore, check_host};
 pub use chain::{ChainCertificate, ChainError, ConnectionSide};
 pub use identity::{IdentityError, certified_key};
+pub use keys::explain_unusable_private_key;
+pub use pem::{PemError, parse_certificates, read_certificates};
 pub use reasons::describe_error;
 pub use servers::AcceptAnyServer;
 pub use signatures::{check_tls12, check_tls13};

@@ -22,7 +22,6 @@ const LANDING_S: i64 = 2;
 
 /// The clock has shown the seconds after `after_second` and up to `until_second` twice, or will.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-#[non_exhaustive]
 pub struct ClockStep {
     #[prost(int64, tag = "1")]
     pub after_second: i64,

@@ -7,6 +7,7 @@
 //!           3. the periodic mode never asks for a revision that was current less than a period ago.
 //! Never     reads a clock: the caller passes the time in milliseconds.
 
+use crate::timeline::Timeline;
 use std::collections::VecDeque;
 
 const HOUR_MS: u64 = 3_600_000;
@@ -116,6 +117,26 @@ impl Compactor {
             p.last_ms = Some(now_ms);
         }
     }
+
+    /// Gives a new compactor the samples that it would have taken before it was made, so that a restart does not begin
+    /// the period again. `wall_s` is the Unix time.
+    ///
+    /// The samples count back from the newest recorded write, and a longer pause between two writes counts as one sample.
+    /// It may be a clock that has jumped ahead, or a downtime after which watchers need the history to resume.
+    pub fn add_past_samples(&mut self, timeline: &Timeline, wall_s: i64) {
+        let CompactorMode::Periodic(periodic) = &mut self.mode else { return };
+        let Some(newest_s) = timeline.newest_second() else { return };
+        let sample_s = periodic.sample_ms.div_ceil(1000);
+        let mut second = newest_s.min(wall_s);
+        while periodic.samples.len() < periodic.window {
+            second = second.saturating_sub_unsigned(sample_s);
+            let Some((written_s, revision)) = write_before(timeline, second) else { return };
+            periodic.samples.push_front(revision);
+            if second.abs_diff(written_s) > sample_s {
+                second = written_s;
+            }
+        }
+    }
 }
 
 impl PeriodicCompactor {
@@ -133,40 +154,15 @@ impl PeriodicCompactor {
     }
 }
 
-pub(crate) mod resumed {
-    use super::{Compactor, CompactorMode};
-    use crate::timeline::Timeline;
-
-    /// Gives a new compactor the samples that it would have taken before it was made, so that a restart does not begin
-    /// the period again. `wall_s` is the Unix time.
-    ///
-    /// The samples count back from the newest recorded write, and a longer pause between two writes counts as one sample.
-    /// It may be a clock that has jumped ahead, or a downtime after which watchers need the history to resume.
-    pub fn add_past_samples(compactor: &mut Compactor, timeline: &Timeline, wall_s: i64) {
-        let CompactorMode::Periodic(periodic) = &mut compactor.mode else { return };
-        let Some(newest_s) = timeline.newest_second() else { return };
-        let sample_s = periodic.sample_ms.div_ceil(1000);
-        let mut second = newest_s.min(wall_s);
-        while periodic.samples.len() < periodic.window {
-            second = second.saturating_sub_unsigned(sample_s);
-            let Some((written_s, revision)) = write_before(timeline, second) else { return };
-            periodic.samples.push_front(revision);
-            if second.abs_diff(written_s) > sample_s {
-                second = written_s;
-            }
-        }
-    }
-
-    /// Returns the newest revision that is known to have been written before `second`, after the second of its mark.
-    fn write_before(timeline: &Timeline, second: i64) -> Option<(i64, i64)> {
-        let mut marks = timeline.from_second(second);
-        let earlier = marks.next().filter(|mark| mark.second < second)?;
-        let revision = match marks.next() {
-            Some(next) if earlier.is_exact => next.revision,
-            _ => earlier.revision,
-        };
-        Some((earlier.second, revision))
-    }
+/// Returns the newest revision that is known to have been written before `second`, after the second of its mark.
+fn write_before(timeline: &Timeline, second: i64) -> Option<(i64, i64)> {
+    let mut marks = timeline.from_second(second);
+    let earlier = marks.next().filter(|mark| mark.second < second)?;
+    let revision = match marks.next() {
+        Some(next) if earlier.is_exact => next.revision,
+        _ => earlier.revision,
+    };
+    Some((earlier.second, revision))
 }
 
 #[cfg(test)]
@@ -213,7 +209,7 @@ mod tests {
         }
         let mut compactor =
             Compactor::new(AutoCompaction::Periodic { period_ms: 10 * MINUTE }, 0, newest_minute);
-        resumed::add_past_samples(&mut compactor, &timeline, 60 * wall_minute);
+        compactor.add_past_samples(&timeline, 60 * wall_minute);
         compactor.tick(MINUTE, newest_minute, true)
     }
 
@@ -224,7 +220,7 @@ mod tests {
             timeline.note_stamp(second, revision);
         }
         let mut compactor = Compactor::new(AutoCompaction::Periodic { period_ms: 10 * MINUTE }, 0, 4);
-        resumed::add_past_samples(&mut compactor, &timeline, 7_301);
+        compactor.add_past_samples(&timeline, 7_301);
         assert_eq!(compactor.tick(MINUTE, 4, true), None);
     }
 

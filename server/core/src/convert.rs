@@ -20,9 +20,6 @@ use pb::{
 };
 use serve::response_op::Response;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::convert::*;
-
 /// Converts an error into the refusal for the client. Returns the engine's own failures as errors.
 pub fn rpc_error(error: OpError) -> Result<RpcError, cairn_engine::Error> {
     match error {

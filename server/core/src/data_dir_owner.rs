@@ -31,9 +31,6 @@ use std::{
     sync::Arc,
 };
 
-#[doc(hidden)]
-pub use crate::compat::aliases::data_dir_owner::*;
-
 /// The directory in which a command such as a restore builds a member. It becomes `member` when it is complete.
 pub const UNFINISHED_DIR: &str = "member.partial";
 /// The file in that directory that has the command line.

@@ -13,9 +13,6 @@
 use cairn_mvcc::HashDone;
 use std::collections::BTreeMap;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::divergence::*;
-
 /// The result of a comparison.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum HashComparison {

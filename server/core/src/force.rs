@@ -22,9 +22,6 @@ use crate::{
 };
 use cairn_proto::membershippb::{Member as MemberRecord, RaftAttributes};
 
-#[doc(hidden)]
-pub use crate::compat::aliases::force::*;
-
 /// The bytes of entries in one read of the WAL.
 const READ_BYTES: usize = 4 << 20;
 

@@ -12,15 +12,11 @@ use crate::{
 use cairn_proto::membershippb::Member as MemberRecord;
 use std::collections::{BTreeMap, BTreeSet};
 
-#[doc(hidden)]
-pub use crate::compat::aliases::founders::*;
-
 /// Members by name, with the peer URLs of each.
 pub type InitialCluster = BTreeMap<String, Vec<String>>;
 
 /// Why the text of `--initial-cluster` cannot be used.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum InitialClusterError {
     #[error("error setting up initial cluster: {0}")]
     Url(UrlError),

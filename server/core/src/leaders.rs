@@ -10,9 +10,6 @@
 
 use crate::replica::Leadership;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::leaders::*;
-
 /// An event to report.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LeaderEvent {

@@ -9,13 +9,11 @@
 pub mod admission;
 pub mod auth;
 pub mod boot;
-#[doc(hidden)]
 pub mod buffers;
 pub mod clock_steps;
 pub mod command;
 mod command_kind;
 pub mod compactor;
-mod compat;
 pub mod convert;
 pub mod data_dir_owner;
 pub mod divergence;
@@ -24,8 +22,6 @@ pub mod force;
 pub mod founders;
 pub mod history;
 pub mod ids;
-#[doc(hidden)]
-pub mod internal;
 pub mod leaders;
 pub mod lessor;
 pub mod limits;
@@ -60,10 +56,8 @@ pub use cairn_proto::errors::WireError as RpcError;
 pub use command::Command;
 pub use compactor::AutoCompaction;
 pub use ids::{ClusterId, EntryId, LogIndex, MemberId, Term};
+pub use peer_record::{ForeignPeer, PeerRecord};
 pub use version::Version;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::root::*;
 
 /// Refuses a request because this member stops or restarts. Its code and text are the only ones after which etcd's Go
 /// client retries a write. So a write that may have been executed must never get it.

@@ -12,9 +12,6 @@ use cairn_mvcc::{KvRef, Revision};
 use cairn_proto::{authpb, mvccpb::KeyValue};
 use prost::{Enumeration, Message, Oneof};
 
-#[doc(hidden)]
-pub use crate::compat::aliases::mirror::*;
-
 /// The size of a part of a large step.
 pub const PART_BYTES: usize = 512 << 10;
 /// The maximum number of parts of one step.
@@ -74,7 +71,7 @@ pub struct Mirror {
     /// The id of the source cluster.
     #[prost(uint64, tag = "1")]
     pub source: u64,
-    #[prost(enumeration = "Phase", tag = "2")]
+    #[prost(enumeration = "MirrorPhase", tag = "2")]
     pub phase: i32,
 }
 
@@ -118,7 +115,7 @@ pub struct StepRequest {
     #[prost(int64, tag = "2")]
     pub after: i64,
     /// Without a step the request only asks for the standing, and does not go through the Raft log.
-    #[prost(oneof = "Step", tags = "3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "MirrorStep", tags = "3, 4, 5, 6, 7, 8, 9, 10")]
     pub step: Option<MirrorStep>,
 }
 

@@ -10,9 +10,6 @@
 
 use crate::{MemberId, state::ClusterView};
 
-#[doc(hidden)]
-pub use crate::compat::aliases::quota::*;
-
 /// From this share of its quota on, a store is full.
 pub const FULL_PERCENT: u64 = 90;
 /// The shares of the quota at which the operator gets a warning.

@@ -10,7 +10,7 @@
 //! Never     asks a peer, or checks that a received store is whole: the receiver of a snapshot does.
 
 use crate::{LogIndex, Term, marks::hit, mutants::planted, state::members::REMOVED};
-use cairn_engine::{Error, InstallId, Result, inspect::Store, internal::LogSurvey, io::Vfs};
+use cairn_engine::{Error, InstallId, Result, inspect::Store, io::Vfs, wal::LogSurvey};
 use cairn_mvcc::{InspectedStore, SCHEMA, SmallTree};
 use cairn_proto::membershippb::Member;
 use prost::Message as _;
@@ -18,9 +18,6 @@ use std::{
     path::{Path, PathBuf},
     sync::Arc,
 };
-
-#[doc(hidden)]
-pub use crate::compat::aliases::repair::*;
 
 const STORE: &str = "engine.db";
 const QUARANTINE_FILE: &str = "engine.db.damaged";
@@ -132,12 +129,6 @@ impl KnownLog {
         }
         let run = self.terms.iter().rev().find(|(from, _)| *from <= LogIndex(index));
         run.map(|(_, term)| *term)
-    }
-
-    /// As [`KnownLog::fit_store`], with bare numbers.
-    #[deprecated(note = "use `fit_store`")]
-    pub fn fit(&self, applied: u64, term: u64, other: InstallId) -> StoreFit {
-        self.fit_store(LogIndex(applied), Term(term), other)
     }
 
     /// Decides how a store fits whose last entry is `applied`, of this term. `other` is an id that no store of this

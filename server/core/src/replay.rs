@@ -7,7 +7,6 @@
 //!              have acknowledged any of them. An entry that was never committed was never refused either.
 //! Never     reads a clock: a lease keeps its last recorded remaining time.
 
-use crate::state::bounded::StateExt as _;
 use crate::{
     lessor::Lessor,
     replica::{CommittedEntry, log::LogEntry},

@@ -49,7 +49,6 @@ pub(crate) fn without_stamp(entry: &[u8]) -> &[u8] {
 
 /// The time of the revisions after `revision`, up to that of the next mark.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct TimeMark {
     /// Unix time.
     pub second: i64,

@@ -6,9 +6,6 @@
 //!           hashes of these texts (ID-1).
 //! Never     resolves a name.
 
-#[doc(hidden)]
-pub use crate::compat::aliases::urls::*;
-
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Scheme {
     Http,
@@ -34,7 +31,6 @@ impl Scheme {
 
 /// Why a URL cannot be used. Each variant has the URL.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum UrlError {
     #[error("URL scheme must be http, https, unix, or unixs: {0}")]
     Scheme(String),

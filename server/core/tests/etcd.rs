@@ -17,10 +17,7 @@ use cairn_engine::{
     Db, InstallId, Options,
     sim::{SimVfs, SplitMix},
 };
-use cairn_mvcc::{
-    Batch, DeleteOp, KeyRange, OpError, PutOp, RangeEnd, SCHEMA, SmallTree, Store,
-    internal::InspectedStoreExt as _,
-};
+use cairn_mvcc::{Batch, DeleteOp, KeyRange, OpError, PutOp, RangeEnd, SCHEMA, SmallTree, Store};
 use cairn_proto::authpb::{Permission, Role, User};
 use std::{path::Path, sync::Arc};
 

@@ -8,12 +8,11 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "a test may block"))]
 
 mod blocking;
-mod compat;
-mod dns;
-#[doc(hidden)]
-pub mod internal;
+pub mod dns;
 pub mod log;
 pub mod memory;
 pub mod net;
 pub mod process;
 pub mod security;
+
+pub use blocking::run_blocking;

@@ -17,9 +17,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-#[doc(hidden)]
-pub use crate::compat::aliases::budget::*;
-
 /// A connection with at most `UNNOTICED` units of debt is left alone. `FrameBudget::noticed` drops by `FORGOTTEN` per
 /// second.
 const UNNOTICED: f64 = 64.0;

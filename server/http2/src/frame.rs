@@ -10,9 +10,6 @@ use crate::{
     limits::FRAME_BYTES_MAX,
 };
 
-#[doc(hidden)]
-pub use crate::compat::aliases::frame::*;
-
 /// The first bytes of every client.
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 pub const HEADER_BYTES: usize = 9;

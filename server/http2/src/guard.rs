@@ -4,19 +4,14 @@
 //! Owns      the policy for pings, which is grpc-go's for clients (LIMIT-15), and the counts of frames that cost the
 //!           server more than the client (S23).
 //! Holds     a client that is receiving a response may ping as often as pieces of it arrive.
-//! Never     slows a connection down: `budget` and `resets` do. Only the deprecated `Meter` lets it count resets.
+//! Never     slows a connection down: `budget` and `resets` do.
 
 use crate::{
     error::{ConnectionError, ErrorCode},
-    frame::{ACK, DATA, END_STREAM, FrameHeader, PING, RST_STREAM, SETTINGS},
-    limits::{
-        COUNT_PERIOD, EMPTY_DATA_MAX, IDLE_PING_MIN, PingPolicy, RESETS_MAX, SETTINGS_MAX, STRIKES_MAX,
-    },
+    frame::{ACK, DATA, END_STREAM, FrameHeader, PING, SETTINGS},
+    limits::{COUNT_PERIOD, EMPTY_DATA_MAX, IDLE_PING_MIN, PingPolicy, SETTINGS_MAX, STRIKES_MAX},
 };
 use std::time::{Duration, Instant};
-
-#[doc(hidden)]
-pub use crate::compat::aliases::guard::*;
 
 /// gRPC clients look for this text, and then ping half as often.
 const TOO_MANY_PINGS: &str = "too_many_pings";
@@ -35,7 +30,6 @@ pub struct FloodGuard {
 struct FrameCounts {
     pings: u32,
     settings: u32,
-    resets: u32,
     empty_data: u32,
 }
 
@@ -63,7 +57,6 @@ impl FloodGuard {
             }
             (PING, PingPolicy::Counted(max)) => (&mut self.counts(now).pings, max, TOO_MANY_PINGS),
             (SETTINGS, _) => (&mut self.counts(now).settings, SETTINGS_MAX, "too_many_settings"),
-            (RST_STREAM, _) => (&mut self.counts(now).resets, RESETS_MAX, "too_many_resets"),
             (DATA, _) if header.len == 0 && !header.has(END_STREAM) => {
                 (&mut self.counts(now).empty_data, EMPTY_DATA_MAX, "too_much_empty_data")
             }
@@ -75,11 +68,6 @@ impl FloodGuard {
     /// Records that a part of a response was written. Clients measure their bandwidth with a ping for each part.
     pub fn forgive_pings(&mut self) {
         self.forgiven = true;
-    }
-
-    /// Records a DATA frame of a response. A client that cancels a watch is not attacking.
-    pub fn allow_reset(&mut self) {
-        self.counts.resets = self.counts.resets.saturating_sub(1);
     }
 
     fn counts(&mut self, now: Instant) -> &mut FrameCounts {

@@ -7,7 +7,6 @@
 //! Never     touches a socket, a thread or a clock.
 
 pub mod budget;
-mod compat;
 mod connection;
 mod error;
 pub mod frame;
@@ -25,6 +24,3 @@ pub use frame::{PREFACE, StreamId};
 pub use head::RequestHead;
 pub use hpack::HeaderBlock;
 pub use limits::{KeepAlive, PingPolicy, Settings};
-
-#[doc(hidden)]
-pub use crate::compat::aliases::root::*;

@@ -7,9 +7,6 @@
 
 use std::time::Duration;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::limits::*;
-
 /// The largest payload of a frame that a client may send.
 pub const FRAME_BYTES_MAX: usize = 16 << 10;
 /// Large enough for a whole request of the default size, so that it does not wait for a window update.

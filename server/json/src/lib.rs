@@ -5,7 +5,6 @@
 //! Holds     the translation follows the descriptors of `cairn-proto`, so a new field needs no code here.
 //! Never     opens a socket, or knows what a request means.
 
-mod compat;
 mod parse;
 mod print;
 pub mod routes;
@@ -16,9 +15,6 @@ pub use parse::parse;
 pub use print::JsonPrinter;
 pub use schema::MessageType;
 pub use split::JsonSplitter;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::root::*;
 
 /// The head of a gRPC frame: whether its message is compressed, and its length.
 pub const HEAD_BYTES: usize = 5;

@@ -12,9 +12,6 @@ use cairn_proto::{
 };
 use std::sync::LazyLock;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::routes::*;
-
 pub struct GatewayRoute {
     /// The path after `/v3/`.
     pub path: &'static str,

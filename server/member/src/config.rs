@@ -17,14 +17,9 @@ use cairn_core::{
 use cairn_engine::{Error as EngineError, ScrubStep, Stats};
 use cairn_mvcc::{Counts, OpError};
 use cairn_proto::etcdserverpb as pb;
-use std::{cell::Cell, panic::Location};
 
-pub use crate::compat::member_config::{MemberConfig, MemberRoles};
-pub use crate::compat::start_error::StartError;
 pub use crate::options::QUOTA_BYTES_DEFAULT;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::config::*;
+pub use crate::start_error::StartError;
 
 /// Why a member ended.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -122,13 +117,6 @@ impl From<HistoryError> for MemberFailure {
 
 /// Receives measurements from the member's threads, for the daemon.
 pub trait Observer: Send + Sync + 'static {
-    /// Receives the member's log lines in place of the usual log output. All values are text.
-    #[doc(hidden)]
-    #[deprecated = "subscribe to `tracing`, or call `Log::install`"]
-    #[expect(deprecated, reason = "released")]
-    fn log(&self, _: &Location<'_>, _: Level, _message: &str, _fields: &[(&'static str, String)]) {
-        HAS_DECLINED.set(true);
-    }
     /// Reports the fsync latency of one group commit of the WAL.
     fn wal_synced(&self, _seconds: f64) {}
     /// A committed batch was applied.
@@ -163,30 +151,6 @@ pub trait Observer: Send + Sync + 'static {
     fn heartbeats_late(&self, _peers: usize) {}
     /// The member begins to verify and install a snapshot that it has received, or gives that up.
     fn installing(&self, _is: bool) {}
-}
-
-/// How important a line for `Observer::log` is.
-#[doc(hidden)]
-#[deprecated = "use `tracing::Level`"]
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Level {
-    Debug,
-    Info,
-    Warn,
-    Error,
-}
-
-thread_local! {
-    /// The default body of `Observer::log` has run on this thread.
-    static HAS_DECLINED: Cell<bool> = const { Cell::new(false) };
-}
-
-/// Offers `observer` a first log line. Returns whether it implements `Observer::log`.
-#[expect(deprecated, reason = "released")]
-pub(crate) fn offer_line(observer: &dyn Observer) -> bool {
-    HAS_DECLINED.set(false);
-    observer.log(Location::caller(), Level::Debug, "the log of the member goes to its observer", &[]);
-    !HAS_DECLINED.get()
 }
 
 /// The exchanges with a peer whose time is measured.

@@ -22,47 +22,50 @@
 //! | 8. services | `requests`, `monitors`, `forwarding` | a handler for each service; the tasks that watch the cluster |
 //! | 9. handle | `handle` | `Member` builds the parts, and passes each call to one |
 //! | 10. peer port | `peers` | serves the requests of other members |
-//!
-//! `compat` stands beside the layers, and keeps released names working.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "a test may block"))]
 
 mod access;
 mod cluster_settings;
-mod compat;
 pub mod config;
 #[allow(clippy::disallowed_methods, reason = "it has no async code")]
 mod disk;
-mod flags;
+pub mod flags;
 mod forwarding;
 mod handle;
-#[doc(hidden)]
-pub mod internal;
 mod live_settings;
 mod monitors;
 mod open;
 mod options;
-mod peer_client;
+pub mod peer_client;
 pub mod peers;
-mod replication;
+pub mod replication;
 mod requests;
 mod scheduling;
-pub mod setting;
 mod shared;
 pub mod stages;
 mod start_error;
 mod state;
 mod threads;
-mod transport;
+pub mod transport;
 mod types;
 
 pub use access::TxnResult;
+pub use access::{PendingWrite, track_writes, untracked};
 pub use cairn_core::{
     AutoCompaction, ClusterId, MemberId, RpcError, boot::StartMode, command::CommandKind, state::LeaseChanges,
 };
+pub use cluster_settings::audit_levels::{AuditLevel, AuditLevels, LevelError};
+pub use cluster_settings::origin::ClusterOrigin;
+pub use cluster_settings::table::{ClusterSetting, SettingValues};
+pub use cluster_settings::validate::ValueError;
 pub use config::{EndReason, FailureKind, MemberFailure, MemberStatus, Observer, RequestKind, StartError};
 pub use disk::logwrite::HungWrite;
+pub use flags::retention::{parse_retention, retention_text};
+pub use forwarding::watch::{MovableWatch, WatchEvent};
 pub use handle::Member;
+pub use handle::{Forwarder, offline};
+pub use options::MemberOptions;
 pub use requests::{
     range_stream::RangeChunks,
     rates::{StreamPacer, paced},
@@ -73,13 +76,11 @@ pub use scheduling::{
     fair_semaphore::{FairPermit, FairSemaphore},
 };
 pub use state::CompactionGuard;
+pub use transport::callback::{CALLBACK_PREFACE, CallbackQueue, accept_callback};
+pub use transport::connection::probe_http2;
+pub use transport::forwarding::{FORWARD_CALL, ForwardError, ForwardedCall, ForwardedCaller, WatchInput};
+pub use types::ErasureError;
 pub use types::{
     AtStart, AuthConfig, Caller, CompareConfig, DefragmentError, DiskShortage, PeerStats, TokenKind,
     printable,
 };
-
-#[doc(hidden)]
-pub use crate::compat::aliases::root::*;
-#[doc(hidden)]
-#[expect(deprecated, reason = "released")]
-pub use config::Level;

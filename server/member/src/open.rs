@@ -22,8 +22,7 @@ use crate::{
     types::TokenKind,
 };
 use cairn_core::{
-    boot::{BootConfig, BootedMember},
-    internal::{BootError, boot},
+    boot::{BootConfig, BootError, BootedMember, boot},
     repair,
 };
 use cairn_engine::{Error as EngineError, Stopwatch, io::Vfs};

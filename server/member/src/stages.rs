@@ -14,9 +14,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-#[doc(hidden)]
-pub use crate::compat::aliases::stages::*;
-
 /// The WAL remembers this many fsyncs for entries that are not committed yet.
 const SYNCS_MAX: usize = 64;
 

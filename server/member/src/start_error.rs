@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The error of a member's start.
 //!
-//! Owns      its variants and their texts. A new variant needs one arm in `compat/start_error.rs`.
+//! Owns      its variants and their texts.
 //! Holds     each text is one line: what, where, and what to do.
 //! Never     chooses an exit code.
 
 use crate::config::{EndReason, MemberFailure};
-use cairn_core::{MemberId, internal::BootError};
+use cairn_core::{MemberId, boot::BootError};
 use cairn_host::security::jwt::KeyError;
 use std::path::PathBuf;
 

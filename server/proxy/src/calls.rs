@@ -10,7 +10,6 @@ use crate::{
     DialSettings, ProxyHost, ProxyRegistration,
     codec::{self, RawDecoder, ResponseChunks, decode, head},
     feeds::SharedWatches,
-    host::log,
     members,
     memory::{MemoryShare, UnlimitedMemory},
     namespace::{Namespace, edit},
@@ -108,13 +107,7 @@ impl Proxy {
         let chunks = self.dispatch(rpc, request, memory).await;
         if self.settings.logs_calls {
             let code = chunks.as_ref().err().map_or(Code::Ok, Status::code);
-            log!(
-                self.upstream.host,
-                info,
-                "passed on a call",
-                method = rpc.method().path,
-                code = format!("{code:?}")
-            );
+            tracing::info!(method = rpc.method().path, code = format!("{code:?}"), "passed on a call");
         }
         chunks.map_or_else(Status::into_http, codec::response)
     }

@@ -7,7 +7,6 @@
 
 mod calls;
 mod codec;
-mod compat;
 mod feeds;
 mod host;
 mod members;
@@ -25,6 +24,3 @@ pub use host::{Io, MemberConnection, ProxyHost};
 pub use members::ProxyRegistration;
 pub use memory::{MemoryGuard, MemoryShare, STREAM_WINDOW_BYTES};
 pub use upstream::DialSettings;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::root::*;

@@ -5,9 +5,10 @@
 //! Holds     a sync never leaves the proxy without endpoints, and never takes it from TLS to plain text.
 //! Never     changes the membership.
 
-use crate::{host::log, namespace::Namespace, upstream::Upstream};
+use crate::{namespace::Namespace, upstream::Upstream};
 use bytes::Bytes;
 use cairn_proto::{etcdserverpb as pb, keys::end_of_prefix};
+use cairn_syntax::JsonField;
 use serde_json::{Value, json};
 use std::{convert::Infallible, sync::Arc, time::Duration};
 use tokio::time::sleep;
@@ -41,15 +42,13 @@ pub async fn sync(upstream: Arc<Upstream>, every: Duration) {
                 let urls: Vec<String> = urls.filter(|url| !needs_tls || is_secure(url)).collect();
                 if !urls.is_empty() && urls != upstream.urls() {
                     upstream.set_urls(&urls);
-                    log!(
-                        upstream.host,
-                        info,
-                        "took the endpoints from the list of members",
-                        endpoints = &urls[..]
+                    tracing::info!(
+                        endpoints = JsonField::wrap(serde_json::json!(urls).to_string()),
+                        "took the endpoints from the list of members"
                     );
                 }
             }
-            Err(status) => log!(upstream.host, warn, "cannot sync the endpoints", error = status.message()),
+            Err(status) => tracing::warn!(error = status.message(), "cannot sync the endpoints"),
         }
     }
 }
@@ -62,7 +61,7 @@ impl ProxyRegistration {
         namespace.add(&mut key);
         loop {
             let Err(status) = self.register(&upstream, key.clone(), *ttl_s).await;
-            log!(upstream.host, warn, "the proxy is not registered", error = status.message());
+            tracing::warn!(error = status.message(), "the proxy is not registered");
             sleep(REGISTER_PAUSE).await;
         }
     }
@@ -75,7 +74,7 @@ impl ProxyRegistration {
         let value = json!({"Op": 0, "Addr": self.url, "Metadata": json!({"name": self.name}).to_string()});
         let put = pb::PutRequest { key, value: value.to_string().into(), lease, ..Default::default() };
         upstream.own_call::<pb::PutResponse>("/etcdserverpb.KV/Put", put).await?;
-        log!(upstream.host, info, "registered session with lease", addr = &*self.url);
+        tracing::info!(addr = &*self.url, "registered session with lease");
         loop {
             sleep(Duration::from_secs(ttl_s.into()) / RENEWALS_PER_TTL).await;
             let renew = pb::LeaseKeepAliveRequest { id: lease };

@@ -5,10 +5,7 @@
 //! Holds     a client is only turned away after every member was tried, also members that failed before.
 //! Never     looks at the bytes, so TLS goes from the client to the member.
 
-use crate::{
-    host::{ProxyHost, log},
-    upstream::UPSTREAM_TIMEOUT,
-};
+use crate::{host::ProxyHost, upstream::UPSTREAM_TIMEOUT};
 use parking_lot::Mutex;
 use std::{
     io,
@@ -17,9 +14,6 @@ use std::{
 };
 use tokio::{io::copy_bidirectional, net::TcpStream, time::timeout};
 use tracing::debug;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::tcp::*;
 
 /// A member, as an SRV record describes it.
 #[derive(Clone, Debug)]
@@ -77,7 +71,7 @@ impl TcpGateway {
                 }
                 Err(_) if had_failed => {}
                 Err(error) => {
-                    log!(self.host, warn, "deactivated endpoint", address = &**url, error = error.to_string())
+                    tracing::warn!(address = &**url, error = error.to_string(), "deactivated endpoint")
                 }
             }
         }

@@ -9,7 +9,7 @@
 
 use crate::{
     codec::{GRPC, decode, encode, head},
-    host::{ProxyHost, log},
+    host::ProxyHost,
     memory::{MemoryShare, STREAM_WINDOW_BYTES, UnlimitedMemory},
     responses::ResponseReader,
 };
@@ -155,13 +155,7 @@ impl Dialer for HostDialer {
 
     fn report(&self, endpoint: &Endpoint, event: EndpointEvent<'_>) {
         if let EndpointEvent::Failed(cause) = event {
-            log!(
-                self.0,
-                warn,
-                "cannot reach an endpoint",
-                endpoint = endpoint.name(),
-                error = cause.to_string()
-            );
+            tracing::warn!(endpoint = endpoint.name(), error = cause.to_string(), "cannot reach an endpoint");
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::{
     watcher::ClientWatcher,
 };
 use bytes::Bytes;
-use cairn_client::internal::outdated_stream_token;
+use cairn_client::outdated_stream_token;
 use cairn_proto::{
     errors,
     etcdserverpb::{self as pb, WatchResponse, watch_request::RequestUnion},

@@ -8,27 +8,26 @@
 pub(crate) mod gate;
 pub mod grpc;
 pub mod listen;
-mod options;
 mod router;
 pub mod web;
 
-use self::options::OptionsSource;
-use crate::audit::AuditLog;
-use crate::config::{Config, DaemonOptions};
-use crate::enrollment::{join::JoinServer, members_file::MembersFile};
-use crate::insight::Insight;
-use crate::log::Log;
-use crate::member::Member;
-use crate::member::peers::repair::StoreReceiver;
-use crate::memory::{Account, MemoryBudget, default_budget_bytes};
-use crate::net::transport::buckets::AbuseLimiter;
-use crate::net::transport::response_memory::Room;
-pub use crate::net::transport::{buckets, connection};
-use crate::security::pki::PkiDir;
-use crate::security::tls::ListenerTls;
 use crate::takeover::{Takeover, undo::Undo};
 use crate::telemetry::metrics::Metrics;
-use cairn_core::internal::Health;
+use crate::{
+    audit::AuditLog,
+    config::DaemonOptions,
+    enrollment::{join::JoinServer, members_file::MembersFile},
+    insight::Insight,
+};
+use cairn_core::replica::Health;
+pub use cairn_host::net::transport::{buckets, connection};
+use cairn_host::security::{pki::PkiDir, tls::ListenerTls};
+use cairn_host::{
+    log::Log,
+    memory::{Account, MemoryBudget, default_budget_bytes},
+    net::transport::buckets::AbuseLimiter,
+};
+use cairn_member::{Member, replication::repair::StoreReceiver};
 use gate::CertificateGate;
 use grpc::logins::LoginLimiter;
 use parking_lot::Mutex;
@@ -36,9 +35,6 @@ pub use router::{Router, serve};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::api::*;
 
 /// How many abusive connections of one address have no consequence, and how many are forgotten per second.
 const ABUSES_BURST: u32 = 8;
@@ -101,9 +97,7 @@ pub struct TlsByRole {
 
 /// The state for serving requests.
 pub struct ApiState {
-    /// The configuration.
-    pub config: Config,
-    options: OptionsSource,
+    options: Box<DaemonOptions>,
     tls: TlsByRole,
     pub log: Log,
     pub metrics: Arc<Metrics>,
@@ -111,15 +105,11 @@ pub struct ApiState {
     tracer: Option<crate::telemetry::traces::Tracer>,
     /// The active logins, and the rate limit on password guesses by address.
     pub logins: LoginLimiter,
-    /// Counts failed logins by address, for a program that does so itself. The daemon does not read it.
-    #[doc(hidden)]
-    #[deprecated = "use `logins`"]
-    pub failures: AbuseLimiter,
     /// Counts abusive connections by address.
     pub abuses: AbuseLimiter,
     budget: Arc<MemoryBudget>,
     /// The budget's pool for responses, without the share of a client.
-    pub room: Arc<Room>,
+    shared_account: Account,
     http_calls: web::HttpCallLimiter,
     console_sessions: web::ConsoleSessions,
     pub(crate) insight: Arc<Insight>,
@@ -165,15 +155,13 @@ impl ApiState {
     /// Makes `log` the target of the process's events.
     ///
     /// With traces on, this must be called on a runtime, which then sends the spans.
-    pub(crate) fn from_options(options: DaemonOptions, log: Log, metrics: Arc<Metrics>) -> ApiState {
+    pub fn new(options: DaemonOptions, log: Log, metrics: Arc<Metrics>) -> ApiState {
         log.install();
         let budget = MemoryBudget::new(default_budget_bytes());
         ApiState {
             logins: LoginLimiter::new(options.flags.auth_failures_s),
-            #[allow(deprecated)]
-            failures: AbuseLimiter::new(grpc::auth::FAILURES_BURST, options.flags.auth_failures_s),
             abuses: AbuseLimiter::new(ABUSES_BURST, ABUSES_FORGIVEN_S),
-            room: Arc::new(Room::new(Account::unlimited(&budget))),
+            shared_account: Account::unlimited(&budget),
             budget,
             #[cfg(feature = "traces")]
             tracer: options.traces.as_ref().map(crate::telemetry::traces::Tracer::start),
@@ -186,8 +174,7 @@ impl ApiState {
             undo: None,
             converts: false,
             members_file: None,
-            config: Config::from_options(options.clone()),
-            options: OptionsSource::Fixed(Box::new(options)),
+            options: Box::new(options),
             tls: TlsByRole::default(),
             log,
             metrics,
@@ -202,22 +189,16 @@ impl ApiState {
         }
     }
 
-    /// Takes the options from the public field `config`, so that a program can change it.
-    #[must_use]
-    pub(crate) fn with_editable_config(self) -> ApiState {
-        ApiState { options: OptionsSource::Editable(Default::default()), ..self }
-    }
-
     #[inline]
     pub(crate) fn options(&self) -> &DaemonOptions {
-        self.options.get(&self.config)
+        &self.options
     }
 
     /// Sets the size of the memory budget.
     #[must_use]
     pub(crate) fn with_budget(self, bytes: usize) -> ApiState {
         let budget = MemoryBudget::new(bytes);
-        ApiState { room: Arc::new(Room::new(Account::unlimited(&budget))), budget, ..self }
+        ApiState { shared_account: Account::unlimited(&budget), budget, ..self }
     }
 
     #[must_use]
@@ -263,7 +244,7 @@ impl ApiState {
 
     /// Returns the account that the connections of peers share. A program can replace it through the field `room`.
     pub(crate) fn unlimited_account(&self) -> &Account {
-        self.room.account()
+        &self.shared_account
     }
 
     /// Opens the account of a new connection.

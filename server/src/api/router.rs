@@ -6,18 +6,13 @@
 //! Never     reads a body.
 
 use super::{ApiState, ListenerRole, RemoteClient, gate, grpc, web};
-use crate::{
-    enrollment::members_file::ADMISSION_PATH,
-    insight,
-    member::{RpcError, peers, peers::wire},
-    net::transport::{
-        body::ResponseBody, connection::ConnectionState, http2::adapt, reply::ServiceResponse,
-        upload::IncomingBody,
-    },
-    takeover,
+use crate::{enrollment::members_file::ADMISSION_PATH, insight, takeover};
+use cairn_host::net::transport::{
+    body::ResponseBody, connection::ConnectionState, http2::adapt, reply::ServiceResponse,
+    upload::IncomingBody,
 };
 use cairn_http2::RequestHead;
-use cairn_member::internal::FORWARD_CALL;
+use cairn_member::{FORWARD_CALL, RpcError, peers, transport::wire};
 use futures_util::{
     FutureExt as _,
     future::{BoxFuture, Either},
@@ -84,7 +79,10 @@ impl Router {
         {
             Box::pin(ready(refuse(refusal, is_grpc && role.serves_grpc())))
         } else if role == ListenerRole::Peer && web::is_from_browser(&request) {
-            Box::pin(ready(peers::http::reply(StatusCode::FORBIDDEN, BROWSER_AT_PEER_PORT_ERROR.to_owned())))
+            Box::pin(ready(cairn_member::transport::http::reply(
+                StatusCode::FORBIDDEN,
+                BROWSER_AT_PEER_PORT_ERROR.to_owned(),
+            )))
         } else if role == ListenerRole::Peer && gate::is_peer_path(path) {
             let path = path.to_owned();
             Box::pin(async move { gate::serve_peer(&api, &connection, &path).await })
@@ -146,7 +144,7 @@ fn refuse(refusal: RpcError, is_grpc: bool) -> Response<ResponseBody> {
     if is_grpc {
         return grpc::status::RpcStatus::from(refusal).response();
     }
-    peers::http::reply(StatusCode::FORBIDDEN, format!("{}\n", refusal.text))
+    cairn_member::transport::http::reply(StatusCode::FORBIDDEN, format!("{}\n", refusal.text))
 }
 
 async fn route_peer(
@@ -190,6 +188,6 @@ mod tests {
         }
         let bytes = size_of_result(Router::route_http2);
         println!("{bytes} bytes");
-        assert!(bytes + (1 << 10) <= crate::net::transport::http2::STREAM_BYTES);
+        assert!(bytes + (1 << 10) <= cairn_host::net::transport::http2::STREAM_BYTES);
     }
 }

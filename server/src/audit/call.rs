@@ -17,11 +17,8 @@ pub(crate) use route::RouteRequest;
 use super::{AuditLog, queue::AuditedKey, timestamp};
 use crate::telemetry::{metrics::CODES, origin::CallOrigin};
 use bytes::Bytes;
-use cairn_insight::{
-    audit::{AuditLine, AuditOperation},
-    message,
-};
-use cairn_member::internal::AuditLevel;
+use cairn_insight::audit::{AuditLine, AuditOperation};
+use cairn_member::AuditLevel;
 use cairn_mvcc::TxnDone;
 use cairn_proto::{
     errors, etcdserverpb as pb,
@@ -210,7 +207,7 @@ impl CallAudit {
         if !logs_call && operations.peek().is_none() {
             return;
         }
-        let line = message!(AuditLine<'_> {
+        let line = AuditLine {
             time: timestamp().into(),
             user: self.late_user.get().map_or(self.origin.user_name(), |user| user).into(),
             address: (&*self.origin.address).into(),
@@ -220,7 +217,8 @@ impl CallAudit {
             request_bytes: notes.request_bytes,
             response_bytes,
             result: CODES.get(code as usize).copied().unwrap_or("Unknown").into(),
-        });
+            ..Default::default()
+        };
         if logs_call {
             self.log.push(&line);
         }

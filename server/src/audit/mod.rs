@@ -23,9 +23,8 @@ use cairn_core::state::EndedLease;
 use cairn_insight::{
     AuditQuery, AuditResult,
     audit::{AuditLine, AuditMark, AuditOperation, AuditSearch, MarkedMember},
-    message,
 };
-use cairn_member::internal::{AuditLevel, AuditLevels, FlagValues, LevelError};
+use cairn_member::{AuditLevel, AuditLevels, LevelError, flags::FlagValues};
 use cairn_mvcc::Event;
 use cairn_syntax::MetricsText;
 use output::AuditOutput;
@@ -112,14 +111,15 @@ impl AuditLog {
 
     /// Logs the keys that a lease's expiry or revocation has deleted.
     pub fn record_lease_end(&self, lease: &EndedLease, deletions: &[Event]) {
-        let line = message!(AuditLine<'_> {
+        let line = AuditLine {
             time: timestamp().into(),
             user: lease.user.as_deref().unwrap_or_default().into(),
             method: if lease.has_expired { "Lease/Expiry" } else { "Lease/LeaseRevoke" }.into(),
             target: Some(format!("lease {:x}", lease.id).into()),
             revision: Some(lease.revision),
             result: "OK".into(),
-        });
+            ..Default::default()
+        };
         let levels = self.levels();
         let recorded =
             deletions.iter().filter(|deletion| levels.of(&deletion.key, b"") >= AuditLevel::Deletes);
@@ -198,7 +198,7 @@ impl AuditLog {
     /// Searches the file and its rotated files. One search runs at a time.
     pub async fn search(self: &Arc<Self>, query: AuditQuery) -> AuditResult {
         if self.position.get().is_none() {
-            return message!(AuditResult { error: "it is still starting".into() });
+            return AuditResult { error: "it is still starting".into(), ..Default::default() };
         }
         let time_ms = jiff::Timestamp::now().as_millisecond();
         let permit = self.search_permit.clone().acquire_owned().await;
@@ -209,8 +209,9 @@ impl AuditLog {
             log.search_files(query, time_ms, has_backlog)
         };
         let found = tokio::task::spawn_blocking(search).await.unwrap_or_else(|error| Err(error.into()));
-        found.unwrap_or_else(|error| {
-            message!(AuditResult { error: format!("{}: {error}", self.path.display()) })
+        found.unwrap_or_else(|error| AuditResult {
+            error: format!("{}: {error}", self.path.display()),
+            ..Default::default()
         })
     }
 
@@ -237,14 +238,15 @@ impl AuditLog {
     /// Lets the writer begin.
     fn begin(&self, run: RunId, member_id: String, members: Vec<MarkedMember>) {
         let (level, prefix_levels) = self.level_texts();
-        let position = message!(AuditMark {
+        let position = AuditMark {
             member_id,
             series: run.series,
             run: run.number,
             level,
             prefix_levels,
             members,
-        });
+            ..Default::default()
+        };
         assert!(self.position.set(Mutex::new(position)).is_ok(), "a process has one run");
     }
 

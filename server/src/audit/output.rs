@@ -9,7 +9,7 @@
 //! Never     looks into a line.
 
 use super::queue::{DiskState, LineQueue};
-use crate::log::{LogFile, LogRotation};
+use cairn_host::log::{LogFile, LogRotation};
 use cairn_insight::audit::MarkEvent;
 use std::{
     fs::{self, File},

@@ -7,9 +7,9 @@
 //! Never     stops a start: without the file, the next run begins a new series, and a reader finds a gap.
 
 use super::{AuditLog, queue::QueueEntry};
-use crate::member::Member;
-use cairn_host::internal::run_blocking;
-use cairn_insight::{audit::MarkedMember, message};
+use cairn_host::run_blocking;
+use cairn_insight::audit::MarkedMember;
+use cairn_member::Member;
 use std::{
     fs::{self, File},
     io::{self, Write as _},
@@ -100,5 +100,5 @@ async fn mark_member_changes(log: Arc<AuditLog>, member: Member, mut marked: Vec
 
 fn members_of(member: &Member) -> Vec<MarkedMember> {
     let members = member.cluster_outline().members.into_iter();
-    members.map(|member| message!(MarkedMember { id: member.id, name: member.name })).collect()
+    members.map(|member| MarkedMember { id: member.id, name: member.name }).collect()
 }

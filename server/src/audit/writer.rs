@@ -12,10 +12,7 @@ use super::{
     queue::{EntryTotals, LineGroup, QueueEntry},
     timestamp,
 };
-use cairn_insight::{
-    audit::{AuditLine, AuditOperation, MarkEvent},
-    message,
-};
+use cairn_insight::audit::{AuditLine, AuditOperation, MarkEvent};
 use jiff::Timestamp;
 use std::{
     io, mem,
@@ -109,7 +106,7 @@ impl AuditWriter {
             QueueEntry::Lines(group) => self.add_group(&group),
             QueueEntry::Dropped { count, time } => {
                 let op = AuditOperation::Dropped;
-                self.add_line(&message!(AuditLine<'_> { time: time.into(), op, count: Some(count) }));
+                self.add_line(&AuditLine { time: time.into(), op, count: Some(count), ..Default::default() });
             }
             QueueEntry::Members(members) => {
                 self.write_chunk();
@@ -189,8 +186,12 @@ impl AuditWriter {
     fn write_mark(&mut self, event: MarkEvent) {
         let mut mark = Box::new(self.log.position().clone());
         mark.event = event;
-        let line =
-            message!(AuditLine<'_> { time: timestamp().into(), op: AuditOperation::Mark, mark: Some(mark) });
+        let line = AuditLine {
+            time: timestamp().into(),
+            op: AuditOperation::Mark,
+            mark: Some(mark),
+            ..Default::default()
+        };
         let text = line.to_json() + "\n";
         self.output.rotate_if_full(text.len());
         // Any mark tells a reader where a new file belongs.

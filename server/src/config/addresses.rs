@@ -6,8 +6,8 @@
 //! Never     binds an address.
 
 use super::{ConfigError, FlagReader, cluster::announce_host, raw::ConfigWarning, refuse};
-use crate::net::urls::ListenUrl;
-use cairn_member::internal::{DEFAULT_CLIENT_URL, DEFAULT_PEER_URL};
+use cairn_host::net::urls::ListenUrl;
+use cairn_member::flags::{DEFAULT_CLIENT_URL, DEFAULT_PEER_URL};
 use std::{cell::LazyCell, net::IpAddr};
 
 pub(super) struct MemberAddresses {

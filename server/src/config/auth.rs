@@ -5,10 +5,8 @@
 //! Never     reads a key's file: `jwt` does.
 
 use super::{ConfigError, FlagReader, raw::ConfigWarning, refuse, warn};
-use crate::{
-    member::{AuthConfig, TokenKind},
-    security::jwt::{JwtConfig, SigningMethod},
-};
+use cairn_host::security::jwt::{JwtConfig, SigningMethod};
+use cairn_member::{AuthConfig, TokenKind};
 use cairn_syntax::parse_duration_ns;
 use std::{collections::BTreeMap, path::PathBuf};
 

@@ -6,9 +6,11 @@
 //! Never     contacts another member.
 
 use super::{ConfigError, DaemonOptions, refuse};
-use crate::net::urls::{self, ListenUrl};
 use cairn_core::founders::parse_initial_cluster;
-use cairn_host::internal::resolve;
+use cairn_host::{
+    dns::resolve,
+    net::urls::{self, ListenUrl},
+};
 use cairn_proto::etcdserverpb::Member;
 use cairn_syntax::parse_list;
 use std::{
@@ -200,19 +202,21 @@ async fn schemes_and_addresses(url: &str) -> BTreeSet<(&str, SocketAddr)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
-    use crate::config::raw::{Invocation, RawConfig};
-    use cairn_member::internal::{DEFAULT_CLIENT_URL, DEFAULT_PEER_URL};
+    use crate::config::{
+        DaemonOptions,
+        raw::{Invocation, RawConfig},
+    };
+    use cairn_member::flags::{DEFAULT_CLIENT_URL, DEFAULT_PEER_URL};
     use std::path::PathBuf;
 
     const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 1, 2, 3));
 
-    fn parse_config(line: &str) -> (Config, Vec<&'static str>) {
+    fn parse_config(line: &str) -> (DaemonOptions, Vec<&'static str>) {
         let arguments: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
         match RawConfig::read(&arguments, std::iter::empty()) {
             Ok(Invocation::Serve(listed)) => {
                 let (config, warnings) =
-                    Config::on_host(&listed, || Some(ADDRESS)).expect("it can be served");
+                    DaemonOptions::on_host(&listed, || Some(ADDRESS)).expect("it can be served");
                 (config, warnings.iter().map(|warning| warning.message).collect())
             }
             other => panic!("{line}: {other:?}"),

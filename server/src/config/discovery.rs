@@ -6,7 +6,7 @@
 //! Never     contacts a server.
 
 use super::{ConfigError, FlagReader, refuse};
-use crate::{
+use cairn_host::{
     net::urls,
     security::tls::settings::{AllowedSubjects, DialTlsSettings, ServerTrust, TlsProtocol},
 };
@@ -180,7 +180,7 @@ fn user(read: &FlagReader<'_>) -> Result<Option<(String, Password)>, ConfigError
 mod tests {
     use super::*;
     use crate::config::{
-        Config,
+        DaemonOptions,
         raw::{Invocation, RawConfig},
     };
 
@@ -188,7 +188,7 @@ mod tests {
         let arguments: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
         match RawConfig::read(&arguments, std::iter::empty()) {
             Ok(Invocation::Serve(raw)) => {
-                Config::new(&raw).map(|(config, _)| config.discovery).map_err(|error| error.0)
+                DaemonOptions::new(&raw).map(|(config, _)| config.discovery).map_err(|error| error.0)
             }
             other => panic!("{line}: {other:?}"),
         }

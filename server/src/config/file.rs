@@ -10,17 +10,14 @@
 
 use super::{
     ConfigError,
-    flags::{FILE_ONLY, FLAGS, Flag, FlagKind},
     raw::ConfigWarning,
     refuse,
     removed::{self, RemovedFlag},
     tree::{self, ConfigNode},
 };
+use cairn_member::flags::{FILE_ONLY, FLAGS, Flag, FlagKind};
 use cairn_syntax::{nearest, parse_int, whole_number};
 use std::{rc::Rc, str::FromStr};
-
-#[doc(hidden)]
-pub use crate::compat::aliases::config_file::*;
 
 /// The settings of a file, and the warnings about them.
 #[derive(Debug, Default)]
@@ -115,7 +112,9 @@ impl FileWalker {
                 // If a gate is named twice, the last value counts. So the old key's gate goes first.
                 Some((_, gates)) if name == "feature-gates" => *gates = format!("{value},{gates}"),
                 Some(_) => {}
-                None => values.push((super::flags::find(name).expect("a replacement is a flag"), value)),
+                None => {
+                    values.push((cairn_member::flags::find(name).expect("a replacement is a flag"), value))
+                }
             }
         }
         self.settings

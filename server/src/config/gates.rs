@@ -4,13 +4,11 @@
 //! Owns      their syntax, the two gates that set all gates of a stage, and the list of gates that the daemon uses.
 //! Never     decides the effect of a gate.
 
-use super::{
-    ConfigError,
-    flags::{FlagSupport, GATES},
-    raw::ConfigWarning,
+use super::{ConfigError, raw::ConfigWarning};
+use cairn_member::{
+    AtStart, CompareConfig,
+    flags::{DEFAULT_LEASE_CHECKPOINTS, FlagSupport, GATES},
 };
-use crate::member::{AtStart, CompareConfig};
-use cairn_member::internal::DEFAULT_LEASE_CHECKPOINTS;
 use cairn_syntax::{parse_bool, parse_list};
 use std::collections::BTreeMap;
 

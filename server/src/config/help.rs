@@ -5,8 +5,8 @@
 //! Holds     every flag of the table is listed, with its effect here if that differs from etcd.
 //! Never     writes to a stream.
 
-use super::flags::{FLAGS, Flag, FlagGroup, FlagKind, FlagSupport};
-use crate::process::exit::ExitStatus;
+use cairn_host::process::exit::ExitStatus;
+use cairn_member::flags::{FLAGS, Flag, FlagGroup, FlagKind, FlagSupport};
 
 /// The width of a line, in characters.
 const WIDTH: usize = 100;

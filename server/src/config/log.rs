@@ -5,7 +5,7 @@
 //! Never     opens an output.
 
 use super::{ConfigError, FlagReader, refuse};
-use crate::log::{LogConfig, LogLevel, LogOutput, LogRotation};
+use cairn_host::log::{LogConfig, LogLevel, LogOutput, LogRotation};
 use cairn_syntax::parse_list;
 use std::{path::PathBuf, time::Duration};
 

@@ -10,9 +10,11 @@ use super::{
     raw::{ConfigWarning, RawConfig},
     refuse, units, warn,
 };
-use crate::member::CompareConfig;
 use cairn_core::{AutoCompaction, boot::BootConfig};
-use cairn_member::internal::{ClusterSetting, DEFAULT_NAME, FlagValues, MemberOptions};
+use cairn_member::{
+    ClusterSetting, CompareConfig, MemberOptions,
+    flags::{DEFAULT_NAME, FlagValues},
+};
 use cairn_syntax::{parse_duration_ns, parse_int};
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 

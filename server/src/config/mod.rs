@@ -12,7 +12,6 @@ mod cluster;
 pub(crate) mod discovery;
 pub(crate) mod encoding;
 pub mod file;
-pub mod flags;
 mod gates;
 pub mod help;
 mod log;
@@ -26,25 +25,23 @@ pub mod traces;
 pub mod tree;
 mod units;
 
-pub use crate::compat::config::{Config, ExtraConfig, check_members};
-pub use crate::{
+pub use cairn_host::{
     log::{LogConfig, LogOutput},
     net::urls,
 };
 #[doc(inline)]
-pub use cairn_member::internal::{DEFAULT_NAME, DEFAULT_PEER_URL};
+pub use cairn_member::flags::{DEFAULT_NAME, DEFAULT_PEER_URL};
 pub(crate) use cluster::{default_host, has_same_urls, parse_members, position_by_urls};
 pub use gates::FeatureGates;
-pub(crate) use member::{flag_values, own_settings};
 
-use crate::{net::urls::ListenUrl, security::tls::settings::DialTlsSettings};
 use addresses::MemberAddresses;
 use cairn_core::repair;
-use cairn_member::internal::MemberOptions;
+use cairn_host::{net::urls::ListenUrl, security::tls::settings::DialTlsSettings};
+use cairn_member::MemberOptions;
+use cairn_member::flags::FlagSupport;
 use cairn_syntax::{parse_bool, parse_duration_ns, parse_int, parse_list, parse_uint};
 use cairn_takeover::DataDirs;
 use discovery::DiscoveryMethod;
-use flags::FlagSupport;
 use raw::{ConfigWarning, RawConfig};
 use reader::FlagReader;
 use std::{
@@ -54,9 +51,6 @@ use std::{
     time::Duration,
 };
 use tls::TlsConfig;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::config::*;
 
 /// The default limit of streams in one connection. API servers open thousands. etcd's default, 2^32-1, is no limit at
 /// all.
@@ -68,7 +62,7 @@ pub const MESSAGE_OVERHEAD_BYTES: usize = 512 * 1024;
 ///
 /// A flag that needs no validation has no field here: its row in the table declares one in `member.flags`.
 #[derive(Clone, PartialEq, Debug)]
-pub(crate) struct DaemonOptions {
+pub struct DaemonOptions {
     /// The member's settings. The daemon adds a seed, and what it learns from other members at the start.
     pub member: MemberOptions,
     pub gates: FeatureGates,
@@ -106,7 +100,7 @@ pub(crate) struct DaemonOptions {
     pub initial_cluster_given: String,
     pub metrics_extensive: bool,
     pub log: LogConfig,
-    pub log_rotation: Option<crate::log::LogRotation>,
+    pub log_rotation: Option<cairn_host::log::LogRotation>,
     /// False inside another program, which handles signals itself, and keeps running after the member stops.
     pub owns_process: bool,
     pub traces: Option<traces::TracingConfig>,
@@ -291,8 +285,8 @@ fn check_flag_support(raw: &RawConfig) -> Result<Vec<ConfigWarning>, ConfigError
 }
 
 /// Returns true if two well-formed values have the same meaning.
-fn same_value(kind: flags::FlagKind, a: &str, b: &str) -> bool {
-    use flags::FlagKind;
+fn same_value(kind: cairn_member::flags::FlagKind, a: &str, b: &str) -> bool {
+    use cairn_member::flags::FlagKind;
     match kind {
         FlagKind::Bool => parse_bool(a) == parse_bool(b),
         FlagKind::Uint | FlagKind::Uint32 => parse_uint(a) == parse_uint(b),

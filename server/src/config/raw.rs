@@ -10,17 +10,14 @@
 use super::{
     ConfigError,
     file::FileSettings,
-    flags::{self, FLAGS, Flag, FlagKind, variable_of},
     removed::{self, OLD, RemovedFlag},
     tree::{self, ConfigNode},
     units,
 };
 use crate::config::encoding;
+use cairn_member::flags::{self, FLAGS, Flag, FlagKind, variable_of};
 use cairn_syntax::{nearest, parse_bool, parse_duration_ns, parse_int, parse_list, parse_uint, wrapping};
 use std::collections::BTreeMap;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::config_raw::*;
 
 /// The values of `--v2-deprecation`.
 const V2_STAGES: [&str; 4] = ["write-only", "write-only-skip-check", "write-only-drop-data", "gone"];

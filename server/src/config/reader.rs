@@ -5,8 +5,9 @@
 //! Holds     a flag that was not given has the default of its row in the table.
 //! Never     knows what a flag means.
 
-use super::{ConfigError, flags::FLAGS, raw::RawConfig};
-use crate::net::urls::{self, ListenUrl};
+use super::{ConfigError, raw::RawConfig};
+use cairn_host::net::urls::{self, ListenUrl};
+use cairn_member::flags::FLAGS;
 use cairn_syntax::{parse_bool, parse_duration_ns, parse_int, parse_list, parse_uint};
 use std::time::Duration;
 

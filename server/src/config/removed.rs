@@ -5,11 +5,8 @@
 //! Holds     every row `removed` of `tests/rules/flags.tsv` has a row here (`tests/flags.rs` checks it).
 //! Never     reads a source: an old name works as a flag, as an environment variable and as a key.
 
-use super::flags::{self, FlagKind};
+use cairn_member::flags::{self, FlagKind};
 use cairn_syntax::parse_bool;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::config_removed::*;
 
 /// The replacement of an old name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -7,7 +7,7 @@
 //! Never     reads a file.
 
 use super::{ConfigError, DaemonOptions, FlagReader, raw::ConfigWarning, refuse, warn};
-use crate::{
+use cairn_host::{
     net::urls::{ListenAddress, ListenHost, ListenUrl},
     security::tls::{
         self_signed,
@@ -19,9 +19,6 @@ use crate::{
 };
 use cairn_syntax::parse_list;
 use std::path::{Path, PathBuf};
-
-#[doc(hidden)]
-pub use crate::compat::aliases::config_tls::*;
 
 /// TLS for one kind of listener.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -7,9 +7,6 @@
 
 use super::{ConfigError, FlagReader, refuse};
 
-#[doc(hidden)]
-pub use crate::compat::aliases::config_traces::*;
-
 /// The sampling rate counts calls in this many.
 pub const RATE_MAX: u64 = 1_000_000;
 

@@ -14,9 +14,6 @@ use yaml_rust2::{
     scanner::{Marker, ScanError, TScalarStyle},
 };
 
-#[doc(hidden)]
-pub use crate::compat::aliases::config_tree::*;
-
 /// The deepest allowed nesting. No config file needs five levels.
 const DEPTH_MAX: usize = 64;
 

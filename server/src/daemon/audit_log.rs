@@ -8,10 +8,9 @@
 use crate::{
     api::ApiState,
     audit::{self, AuditError, AuditLog},
-    member::Member,
-    process::signals,
 };
-use cairn_member::internal::{FlagValues, current_settings};
+use cairn_host::process::signals;
+use cairn_member::{Member, flags::FlagValues};
 use std::{io, sync::Arc};
 use tokio::task::JoinSet;
 use tracing::{info, warn};
@@ -68,7 +67,7 @@ impl AuditFollower {
     /// Returns the member's flags, with the cluster's settings for the audit log applied to them.
     fn wanted(&self) -> FlagValues {
         let options = self.api.options();
-        let settings = current_settings(&self.member);
+        let settings = self.member.settings();
         let mut flags = options.flags.clone();
         if let Some(name) = &settings.audit_file_name {
             flags.audit_log.get_or_insert(options.data_dir.join(name));

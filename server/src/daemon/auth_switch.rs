@@ -5,12 +5,10 @@
 //! Holds     a cluster that starts empty, or from a backup without authentication, is never open to every client.
 //! Never     changes a cluster in which authentication is on, or the password of an existing user.
 
-use crate::{
-    api::ApiState,
-    member::{Caller, Member, RpcError},
-    security::pki::token::random_secret,
-};
+use crate::api::ApiState;
 use cairn_core::auth::ROOT;
+use cairn_host::security::pki::token::random_secret;
+use cairn_member::{Caller, Member, RpcError};
 use cairn_proto::{errors, etcdserverpb as pb};
 use std::time::Duration;
 use tracing::{info, warn};

@@ -8,20 +8,20 @@
 //!           3. nothing new begins if the member was meant to continue with its data (FN-1).
 //! Never     runs for a member that has its store: its WAL has its identity (BO-1).
 
-use crate::takeover::{data_dirs, runs_etcd};
 use crate::{
     config::{DaemonOptions, has_same_urls},
-    member::{
-        ClusterId, MemberId, StartMode,
-        peers::{dialer::PeerDialer, http, members::fetch_members, versions},
-    },
+    takeover::{data_dirs, runs_etcd},
 };
 use ::http::{Method, StatusCode};
 use backon::{ConstantBuilder, Retryable as _};
 use bytes::Bytes;
 use cairn_core::Version;
+use cairn_member::{
+    ClusterId, MemberId, StartMode,
+    peer_client::{members::fetch_members, versions},
+    transport::{dialer::PeerDialer, http},
+};
 use cairn_proto::etcdserverpb::Member;
-use cairn_takeover::internal::find_trace;
 use futures_util::future::join_all;
 use std::{
     collections::BTreeMap,
@@ -126,7 +126,7 @@ pub async fn plan(options: &DaemonOptions, dialer: &PeerDialer) -> Result<Bootst
             return Err(BootstrapError::AddedToCluster { url: url.clone(), id: MemberId(added.id) });
         }
     }
-    if let Some(trace) = find_trace(&data_dirs(options)) {
+    if let Some(trace) = data_dirs(options).find_trace() {
         return Err(BootstrapError::StoreMissing(trace));
     }
     Ok(founding_plan(options))

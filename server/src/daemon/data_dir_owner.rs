@@ -11,14 +11,13 @@
 use crate::{
     config::{ConfigError, DEFAULT_NAME, DEFAULT_PEER_URL, DaemonOptions, parse_members, position_by_urls},
     daemon::bootstrap::{BootstrapError, members_at},
-    member::{ClusterId, MemberId, peers::dialer::PeerDialer},
 };
 use cairn_core::{
     data_dir_owner::{DataDirOwner, OwnerClaim, is_abandoned, name_of},
     state::members::peer_urls_of,
 };
 use cairn_engine::io::{StdVfs, Vfs};
-use cairn_member::internal::{StartError, offline};
+use cairn_member::{ClusterId, MemberId, StartError, offline, transport::dialer::PeerDialer};
 use cairn_proto::{etcdserverpb as pb, membershippb};
 use std::{
     path::{Path, PathBuf},

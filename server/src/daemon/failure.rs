@@ -5,19 +5,14 @@
 //! Holds     the cause is one sentence, in the line itself or in its field `error`.
 //! Never     decides whether something failed.
 
-use crate::{
+use cairn_core::{boot::BootError, force::ForceError, replica::log::LogError, state::FatalError};
+use cairn_engine::Error as EngineError;
+use cairn_host::{
     log::{Log, LogLevel, Value},
-    member::{FailureKind, MemberFailure},
     process::exit::{DaemonExit, ExitStatus},
 };
-use cairn_core::{force::ForceError, internal::BootError, replica::log::LogError, state::FatalError};
-use cairn_engine::Error as EngineError;
-use cairn_member::internal::StartError;
+use cairn_member::{FailureKind, MemberFailure, StartError};
 use std::panic::Location;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::daemon_failure::*;
-pub use crate::compat::start_error::status_of;
 
 /// Follows the message about corruption that stops a member without peers.
 pub(super) const SALVAGE_ADVICE: &str =
@@ -106,8 +101,6 @@ mod tests {
 
     fn assert_status(error: StartError, status: ExitStatus) {
         assert_eq!(status_of_start(&error), status, "{error}");
-        let released = error.into();
-        assert_eq!(status_of(&released), status, "{released}");
     }
 
     // rule: SD-8

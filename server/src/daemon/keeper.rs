@@ -9,23 +9,26 @@
 use crate::{
     api::gate::AUTHORITY_PATH,
     config::DaemonOptions,
-    enrollment::ca_chain,
-    enrollment::membership::{MemberPki, PkiError, machine_key},
+    enrollment::{
+        ca_chain,
+        membership::{MemberPki, PkiError, machine_key},
+    },
     insight::Insight,
+};
+use cairn_core::{
+    registry::{AuthorityRecord, MemberProgress, NextAuthority, RegistryChange},
+    state::members::peer_urls_of,
+};
+use cairn_host::{
     log::LogThrottle,
-    member::{Member, MemberId},
     security::pki::{
         PkiDir,
         authority::{Authority, KEYS_FILE},
         renewal::{CertificateExtras, OwnCertificate, id_of, new_key},
     },
 };
-use cairn_core::{
-    registry::{AuthorityRecord, MemberProgress, NextAuthority, RegistryChange},
-    state::members::peer_urls_of,
-};
-use cairn_insight::{MembersFile, message};
-use cairn_member::internal::current_settings;
+use cairn_insight::MembersFile;
+use cairn_member::{Member, MemberId};
 use http::StatusCode;
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
@@ -112,7 +115,7 @@ impl PkiKeeper {
     async fn follow_hosts(&self) -> Result<(), PkiError> {
         let member = &self.pki.member;
         let mut hosts = self.hosts.clone();
-        hosts.extend(current_settings(member).certificate_hosts.iter().cloned());
+        hosts.extend(member.settings().certificate_hosts.iter().cloned());
         let recorded = member.registry().authority.clone();
         let follow = move |dir: &PkiDir| {
             // After a restore from before a rotation, only the directory has the chain of its CA.
@@ -206,7 +209,7 @@ impl PkiKeeper {
         let member_id = self.pki.member.member_id().0;
         let done = if has_switched { &next.switched } else { &next.holders };
         if !done.contains(&member_id) {
-            let progress = message!(MemberProgress { member_id, authority: next.id.clone(), has_switched });
+            let progress = MemberProgress { member_id, authority: next.id.clone(), has_switched };
             self.pki.member.change_registry(RegistryChange::Progress(progress)).await?;
         }
         Ok(())
@@ -216,7 +219,7 @@ impl PkiKeeper {
     async fn report_return(&self, next: &NextAuthority) -> Result<(), PkiError> {
         let member_id = self.pki.member.member_id().0;
         if !next.returned.contains(&member_id) {
-            let progress = message!(MemberProgress { member_id, authority: next.id.clone() });
+            let progress = MemberProgress { member_id, authority: next.id.clone(), ..Default::default() };
             self.pki.member.change_registry(RegistryChange::Returned(progress)).await?;
         }
         Ok(())

@@ -4,17 +4,14 @@
 //! Owns      the errors that occur before the log output is open.
 //! Never     parses a command line.
 
-use super::{DaemonExit, failure::report_bad_config, run_with_options};
-use crate::{
-    config::{DaemonOptions, raw::RawConfig},
-    log::Log,
-};
-use cairn_host::internal::flush_log;
+use super::{DaemonExit, failure::report_bad_config, run};
+use crate::config::{DaemonOptions, raw::RawConfig};
+use cairn_host::log::Log;
 
 /// Validates the flags, opens the log output, and runs a member until it ends.
 pub fn launch(raw: &RawConfig) -> DaemonExit {
     #[cfg(feature = "failpoints")]
-    if let Err(error) = crate::process::failpoints::init() {
+    if let Err(error) = cairn_host::process::failpoints::init() {
         return report_bad_config(&Log::fallback(), &error.to_string());
     }
     let (options, warnings) = match DaemonOptions::new(raw) {
@@ -23,8 +20,8 @@ pub fn launch(raw: &RawConfig) -> DaemonExit {
     };
     match Log::new(&options.log) {
         Ok(log) => {
-            let exit = run_with_options(options, &warnings, log.clone());
-            flush_log(&log);
+            let exit = run(options, &warnings, log.clone());
+            log.flush();
             exit
         }
         Err(error) => report_bad_config(&Log::fallback(), &error.to_string()),

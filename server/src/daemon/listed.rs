@@ -14,19 +14,18 @@ use super::{bootstrap::BootstrapPlan, old_store, start::StartAbort};
 use crate::{
     config::{DaemonOptions, has_same_urls, position_by_urls},
     enrollment::members_file::{ADMISSION_PATH, MembersFile},
-    member::{
-        ClusterId, FailureKind, Member, MemberFailure, MemberId, StartMode,
-        peers::{
-            http::{PeerResponse, request_peer},
-            members::{CLUSTER_ID, parse},
-        },
-        printable,
-    },
-    process::exit::{DaemonExit, ExitStatus},
 };
-use cairn_engine::internal::{ReplaceOptions, replace_file};
-use cairn_host::internal::run_blocking;
-use cairn_member::internal::{MemberOptions, offline};
+use cairn_engine::io::{ReplaceOptions, replace_file};
+use cairn_host::{
+    process::exit::{DaemonExit, ExitStatus},
+    run_blocking,
+};
+use cairn_member::{
+    ClusterId, FailureKind, Member, MemberFailure, MemberId, MemberOptions, StartMode, offline,
+    peer_client::members::{CLUSTER_ID, parse},
+    printable,
+    transport::http::{PeerResponse, request_peer},
+};
 use http::{Method, StatusCode};
 use std::{
     fs, io,

@@ -5,11 +5,8 @@
 //! Holds     a connection belongs to one thread, so its requests never wait for another one.
 //! Never     reads a request.
 
-use crate::{
-    api::listen::Listener,
-    api::{ApiState, ListenerRole},
-    log::Log,
-};
+use crate::api::{ApiState, ListenerRole, listen::Listener};
+use cairn_host::log::Log;
 use std::{sync::Arc, thread};
 use tokio::{
     runtime::{Builder, Handle},

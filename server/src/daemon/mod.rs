@@ -32,32 +32,34 @@ pub(crate) mod takeover_command;
 pub(crate) mod test_server;
 mod tls;
 
-pub use crate::compat::entry_points::{run, run_with};
-pub use crate::process::exit::DaemonExit;
+pub use cairn_host::process::exit::DaemonExit;
+pub use forced::spent_force_variable;
+pub use launch::launch;
 pub use serve::{watch_disk_space, watch_log};
 pub use stop::STOP_LIMIT;
+pub use takeover_command::run_takeover_command;
 
 use crate::{
     api::ApiState,
     config::{DaemonOptions, raw::ConfigWarning},
     daemon::failure::{report_failure, report_start_failure},
-    log::{Log, LogLevel, LogOutput},
-    member::Member,
-    process::exit::ExitStatus,
-    process::protections::{Protection, report},
-    process::rlimits,
-    process::signals,
     telemetry::metrics,
 };
 use cairn_engine::io::install_sigbus_handler;
+use cairn_host::{
+    log::{Log, LogLevel, LogOutput},
+    process::{
+        exit::ExitStatus,
+        protections::{Protection, report},
+        rlimits, signals,
+    },
+};
+use cairn_member::Member;
 use listeners::ListenerTasks;
 use serve::StopCause;
 use start::StartAbort;
 use std::{panic::Location, sync::Arc, time::Duration};
 use tokio::{runtime::Builder, sync::oneshot, task::JoinSet};
-
-#[doc(hidden)]
-pub use crate::compat::aliases::daemon::*;
 
 /// A member needs this many file descriptors besides its connections (SD-9).
 const DESCRIPTORS_RESERVED: u64 = 150;
@@ -78,7 +80,7 @@ struct RunningDaemon {
 }
 
 /// Runs a member until it ends.
-pub(crate) fn run_with_options(options: DaemonOptions, warnings: &[ConfigWarning], log: Log) -> DaemonExit {
+pub(crate) fn run(options: DaemonOptions, warnings: &[ConfigWarning], log: Log) -> DaemonExit {
     log.install();
     install_panic_hook(log.clone());
     if let Err(error) = install_sigbus_handler() {

@@ -6,8 +6,8 @@
 //! Never     removes such a directory: it may have the only copy of an acknowledged write.
 
 use cairn_core::repair::{quarantine_file, store_file};
-use cairn_host::internal::{OLD_STORE_PREFIX, free_old_store_path};
-use cairn_member::internal::MemberOptions;
+use cairn_host::process::{OLD_STORE_PREFIX, free_old_store_path};
+use cairn_member::MemberOptions;
 use std::{
     fs::{self, DirBuilder, File},
     io,

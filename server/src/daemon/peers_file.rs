@@ -4,9 +4,9 @@
 //! Owns      when it is written.
 //! Never     knows its format.
 
-use crate::member::Member;
-use cairn_core::internal::PeerRecord;
-use cairn_engine::internal::{ReplaceOptions, TempName, replace_file};
+use cairn_core::PeerRecord;
+use cairn_engine::io::{ReplaceOptions, TempName, replace_file};
+use cairn_member::Member;
 use std::{fs, io, path::PathBuf, time::Duration};
 use tokio::{task::spawn_blocking, time::sleep};
 use tracing::warn;

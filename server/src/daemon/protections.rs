@@ -5,13 +5,13 @@
 //! Holds     the first inspection ends before the daemon is ready.
 //! Never     waits for the disk on the daemon's thread.
 
-use crate::{
-    log,
-    member::Member,
-    process::protections::{self, Protection},
-    telemetry::metrics,
-};
+use crate::telemetry::metrics;
 use cairn_engine::io::{self, Fallback};
+use cairn_host::{
+    log,
+    process::protections::{self, Protection},
+};
+use cairn_member::Member;
 use std::time::Duration;
 use tokio::{task::spawn_blocking, time::sleep};
 use tracing::debug;

@@ -11,9 +11,12 @@ use crate::{
         listed_clusters::{ask_for_store, store_state},
         members_file::{MembersFile, is_entry_of},
     },
-    member::Member,
 };
-use cairn_host::internal::{RecoveryDir, RecoveryReply, RecoveryRequest, SurveyedMember, run_blocking};
+use cairn_host::{
+    process::{RecoveryDir, RecoveryReply, RecoveryRequest, SurveyedMember},
+    run_blocking,
+};
+use cairn_member::Member;
 use cairn_proto::etcdserverpb as pb;
 use futures_util::future::join_all;
 use std::{sync::Arc, time::Duration};

@@ -10,13 +10,15 @@ mod predecessors;
 
 use crate::{
     api::ApiState,
-    enrollment::former_members::FORMER_MEMBERS_FILE,
-    enrollment::replacement::{PROOFS_MAX, PROOFS_PATH, ReplacementProof},
-    member::{Member, MemberId, printable},
+    enrollment::{
+        former_members::FORMER_MEMBERS_FILE,
+        replacement::{PROOFS_MAX, PROOFS_PATH, ReplacementProof},
+    },
 };
-use cairn_core::{internal::REPLACED_FILE, state::members::peer_urls_of};
-use cairn_engine::internal::{ReplaceOptions, replace_file};
-use cairn_host::internal::run_blocking;
+use cairn_core::{registry::REPLACED_FILE, state::members::peer_urls_of};
+use cairn_engine::io::{ReplaceOptions, replace_file};
+use cairn_host::run_blocking;
+use cairn_member::{Member, MemberId, printable};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use std::{fs, path::Path, time::Duration};
 use tokio::time::{sleep, timeout};

@@ -7,16 +7,22 @@
 
 use super::{RunningDaemon, auth_switch, replaced};
 use crate::{
-    api::listen::{Listener, ListenerSecurity},
-    api::{ApiState, UnhealthyReason, watch_leader, watch_progress},
+    api::{
+        ApiState, UnhealthyReason,
+        listen::{Listener, ListenerSecurity},
+        watch_leader, watch_progress,
+    },
     enrollment::{departure, members_file::MembersFile, pod_stop},
-    member::{DiskShortage, EndReason, HungWrite, Member},
-    process::signals::{self, StopSignal},
-    process::systemd,
     telemetry::metrics,
 };
-use cairn_host::internal::run_blocking;
-use cairn_member::internal::subscribe_health;
+use cairn_host::{
+    process::{
+        signals::{self, StopSignal},
+        systemd,
+    },
+    run_blocking,
+};
+use cairn_member::{DiskShortage, EndReason, HungWrite, Member};
 use std::{io, sync::Arc, time::Duration};
 use tokio::sync::{oneshot, watch};
 use tracing::{info, warn};
@@ -72,7 +78,7 @@ pub(super) async fn serve(daemon: &mut RunningDaemon, clients: Vec<Listener>) ->
 
 /// Handles signals for a listed member, which may have to leave its cluster first. Returns the signal after that.
 pub(super) fn hold_signal(api: Arc<ApiState>) -> io::Result<oneshot::Receiver<StopSignal>> {
-    let signalled = cairn_host::internal::install_across_reexec()?;
+    let signalled = cairn_host::process::signals::install_across_reexec()?;
     let (sender, released) = oneshot::channel();
     tokio::spawn(async move {
         let Ok(signal) = signalled.await else { return };
@@ -111,7 +117,7 @@ pub(super) fn open_to_clients(daemon: &mut RunningDaemon, clients: Vec<Listener>
     listeners.start(clients);
     let observed = member.clone();
     tasks.spawn(watch_leader(api.clone(), move || observed.has_leader()));
-    tasks.spawn(watch_progress(api.clone(), subscribe_health(member)));
+    tasks.spawn(watch_progress(api.clone(), member.subscribe_health()));
     tasks.spawn(watch_descriptors());
     tasks.spawn(watch_log(api.clone(), member.hung_write()));
     tasks.spawn(watch_disk_space(api.clone(), member.shortage()));

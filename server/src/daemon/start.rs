@@ -21,37 +21,46 @@ use super::{
 };
 use crate::{
     ETCD_VERSION,
-    api::listen::{self, Listener},
-    api::{ApiState, ListenerRole},
+    api::{
+        ApiState, ListenerRole,
+        listen::{self, Listener},
+    },
     config::{DaemonOptions, help::go_arch},
-    daemon::bootstrap::{self, BootstrapPlan},
-    daemon::data_dir_owner,
-    daemon::discovery,
-    daemon::failure::{SALVAGE_ADVICE, status_of_start},
+    daemon::{
+        bootstrap::{self, BootstrapPlan},
+        data_dir_owner, discovery,
+        failure::{SALVAGE_ADVICE, status_of_start},
+    },
     enrollment::{member_list::MemberList, members_file::MembersFile, membership::MemberPki},
-    log::{Log, json},
-    member::{AtStart, EndReason, FailureKind, Member, TokenKind, peers::dialer::PeerDialer},
-    memory,
-    net::urls::ListenUrl,
-    process::exit::{DaemonExit, ExitStatus},
-    process::{signals::StopSignal, systemd},
-    security::pki::PkiDir,
     takeover::{Stage, Takeover, check_token_keys, data_dirs, kept_paths},
-    telemetry::cert_expiry,
-    telemetry::metrics::{CertificateRole, Metrics},
-    telemetry::observer::MetricsObserver,
+    telemetry::{
+        cert_expiry,
+        metrics::{CertificateRole, Metrics},
+        observer::MetricsObserver,
+    },
 };
-use cairn_core::{data_dir_owner::UNFINISHED_DIR, internal::BootError};
-use cairn_engine::{
-    internal::{EmbeddedKind, without_advice},
-    io::StdVfs,
+use cairn_core::{boot::BootError, data_dir_owner::UNFINISHED_DIR};
+use cairn_engine::{embedded::EmbeddedKind, io::StdVfs, without_advice};
+use cairn_host::{
+    log::{Log, json},
+    memory::{self, request_memory_bytes_max},
+    net::urls::ListenUrl,
+    process::{
+        RecoveryDir,
+        exit::{DaemonExit, ExitStatus},
+        signals::StopSignal,
+        systemd,
+    },
+    run_blocking,
+    security::pki::PkiDir,
 };
-use cairn_host::internal::{RecoveryDir, request_memory_bytes_max, run_blocking};
-use cairn_member::internal::{MemberOptions, StartError, offline, open_member, publish_member};
+use cairn_member::{
+    AtStart, EndReason, FailureKind, Member, MemberOptions, StartError, TokenKind, offline,
+    transport::dialer::PeerDialer,
+};
 use cairn_syntax::format_duration;
 use cairn_takeover::{
-    EtcdFiles, TakeoverError,
-    internal::{is_beside_volume, is_member_missing, resolve_dirs, update_volume_notes},
+    EtcdFiles, TakeoverError, is_beside_volume, is_member_missing, resolve_dirs, update_volume_notes,
 };
 use std::{
     fs,
@@ -155,8 +164,7 @@ pub(super) async fn start(
     {
         tokio::spawn(cert_expiry::monitor(dial.clone(), CertificateRole::Dialled, metrics.clone()));
     }
-    let api =
-        ApiState::from_options(options, log.clone(), metrics).with_tls(secure).with_budget(budget_bytes);
+    let api = ApiState::new(options, log.clone(), metrics).with_tls(secure).with_budget(budget_bytes);
     let api = api.with_audit_log(audit).with_pki(pki);
     let api = Arc::new(api.with_takeover(takeover.clone(), converts).with_members_file(members_file));
     if let Some(renewal) = renewal {
@@ -300,7 +308,7 @@ async fn start_member(
     }
     tasks.spawn(member.clone().watch_versions());
     tasks.spawn(ProtectionMonitor::start(member.clone()).await.run());
-    match publish_member(&member).await {
+    match member.publish_itself().await {
         Ok(()) => {}
         Err(StartError::Again(reason)) => {
             return Err(StartAbort::Exit(exit_after_member(api, member, &reason).await));
@@ -346,7 +354,7 @@ async fn open(
     observer: Arc<MetricsObserver>,
 ) -> Result<Member, StartAbort> {
     let options = api.options();
-    match open_member(member.clone(), observer.clone()).await {
+    match Member::open(member.clone(), observer.clone()).await {
         // The member was joining a cluster, and stopped before it received anything from it.
         Err(StartError::Boot(BootError::FirstEntry(_))) if api.members_file.is_some() => {
             return Err(StartAbort::Exit(listed::begin_anew(&member)));
@@ -367,7 +375,7 @@ async fn open(
         opened => return Ok(opened?),
     }
     let plan = bootstrap::join(options, &dialer).await.map_err(refused)?;
-    Ok(open_member(member_options(options, plan, dialer), observer).await?)
+    Ok(Member::open(member_options(options, plan, dialer), observer).await?)
 }
 
 /// Completes the member's settings with what the start has found out.

@@ -10,9 +10,9 @@ use crate::{
     api::{ApiState, UnhealthyReason},
     daemon::failure::{SALVAGE_ADVICE, report_failure, status_of_failure},
     enrollment::members_file::MembersFile,
-    member::{EndReason, FailureKind, Member, MemberFailure},
-    process::exit::{DaemonExit, ExitStatus},
 };
+use cairn_host::process::exit::{DaemonExit, ExitStatus};
+use cairn_member::{EndReason, FailureKind, Member, MemberFailure};
 use futures_util::FutureExt as _;
 use std::{path::Path, time::Duration};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -160,6 +160,6 @@ async fn reason_to_rejoin<'e>(api: &ApiState, file: &MembersFile, ended: &'e End
 
 pub(super) fn log_quarantine(moved_to: &Path, error: &str) {
     let file = moved_to.display();
-    let error = cairn_engine::internal::without_advice(&error);
+    let error = cairn_engine::without_advice(&error);
     warn!(%file, error, "the store is damaged and set aside; the member gets another one from a peer");
 }

@@ -10,19 +10,15 @@ use super::{start::StartAbort, stop::exit_after_member};
 use crate::{
     api::ApiState,
     config::DaemonOptions,
-    member::{AtStart, Member, Observer},
-    process::{
-        exit::{DaemonExit, ExitStatus},
-        systemd,
-    },
     takeover::{CallRoute, Stage, Takeover},
 };
 use cairn_core::etcd::Release;
-use cairn_member::internal::{MemberOptions, StartError, offline, open_member};
-use cairn_takeover::{
-    DataDirs, FinishedStore, TakeoverError,
-    internal::{check_database_is_current, etcd_database, remove_working_files},
+use cairn_host::process::{
+    exit::{DaemonExit, ExitStatus},
+    systemd,
 };
+use cairn_member::{AtStart, Member, MemberOptions, Observer, StartError, offline};
+use cairn_takeover::{DataDirs, FinishedStore, TakeoverError, check_database_is_current};
 use futures_util::{FutureExt as _, future::BoxFuture};
 use std::{
     fs::{self, File},
@@ -62,7 +58,7 @@ impl StartAbort {
     /// Adds how an operator gets a serving cluster again.
     pub(super) fn with_way_out(self, dirs: &DataDirs) -> StartAbort {
         let StartAbort::Failed(status, text) = self else { return self };
-        let has_current_files = dirs.is_of_etcd() && check_database_is_current(&etcd_database(dirs)).is_ok();
+        let has_current_files = dirs.is_of_etcd() && check_database_is_current(&dirs.etcd_database()).is_ok();
         let way_out = match dirs.read_seal() {
             Ok(None) if has_current_files => ". Nothing is sealed here, so etcd can start on this directory",
             Ok(Some(record)) if record.is_installed && dirs.is_of_etcd() => "",
@@ -101,7 +97,7 @@ pub(super) async fn run(
         result = take_over(api, takeover, setup) => result.map_err(|abort| abort.with_way_out(&takeover.dirs))?,
         () = notify_when_ready(takeover) => unreachable!("it never ends"),
     };
-    remove_working_files(&takeover.dirs)?;
+    takeover.dirs.remove_working_files()?;
     takeover.set_stage(Stage::Open);
     Ok(campaigns)
 }
@@ -183,7 +179,7 @@ async fn serve_as_witness(
     options.compare.at_start = AtStart::Never;
     options.is_witness = true;
     options.takeover_tag = takeover.origin_tag();
-    let witness = open_member(options, setup.observer.clone()).await?;
+    let witness = Member::open(options, setup.observer.clone()).await?;
     takeover.set_witness(Some(witness.clone()));
     takeover.set_stage(Stage::Witness);
     info!("this member votes, and passes its clients on until it has the data");

@@ -11,19 +11,15 @@ use crate::{
         DaemonOptions,
         raw::{Invocation, RawConfig, RawConfigError},
     },
-    log::Log,
-    process::exit::ExitStatus,
     takeover::{
         rehearsal::{Check, Rehearsal, RehearsalReport},
         undo::Undo,
     },
     telemetry::metrics::Metrics,
 };
+use cairn_host::{log::Log, process::exit::ExitStatus};
 use cairn_syntax::format_size;
-use cairn_takeover::{
-    TakeoverError,
-    internal::{UndoState, resolve_dirs},
-};
+use cairn_takeover::{TakeoverError, UndoState, resolve_dirs};
 use clap::Parser;
 use std::{error::Error, io::Write as _, path::PathBuf, sync::Arc, time::Duration};
 use tokio::signal::unix::{SignalKind, signal};
@@ -195,7 +191,7 @@ async fn undo(options: DaemonOptions, timeout: Duration) -> CommandResult {
     bound.retain(|listener| listener.role == ListenerRole::Peer);
     let (tls, dialer) = open_tls(&options)?;
     let undo = Arc::new(Undo::open(&options, dialer).map_err(|error| explain(error, UndoState::Clean))?);
-    let api = ApiState::from_options(options, Log::fallback(), Arc::new(Metrics::new(false)));
+    let api = ApiState::new(options, Log::fallback(), Arc::new(Metrics::new(false)));
     let mut listeners =
         ListenerTasks::new(Arc::new(api.with_tls(tls).with_undo(undo.clone())), CONNECTIONS_MAX);
     listeners.start(bound);

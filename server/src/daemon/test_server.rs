@@ -12,9 +12,8 @@ use crate::{
         DaemonOptions,
         raw::{Invocation, RawConfig, RawConfigError},
     },
-    log::Log,
-    process::exit::ExitStatus,
 };
+use cairn_host::{log::Log, process::exit::ExitStatus};
 use std::{
     io::{self, ErrorKind},
     net::{Ipv4Addr, SocketAddr, TcpListener},

@@ -8,12 +8,16 @@ use crate::{
     api::TlsByRole,
     config::{DaemonOptions, tls::TlsConfig},
     insight::Insight,
-    member::peers::dialer::PeerDialer,
-    security::pki::PkiDir,
-    security::tls::{DialTls, ListenerTls, load::TlsError, self_signed},
-    telemetry::cert_expiry,
-    telemetry::metrics::{CertificateRole, Metrics},
+    telemetry::{
+        cert_expiry,
+        metrics::{CertificateRole, Metrics},
+    },
 };
+use cairn_host::security::{
+    pki::PkiDir,
+    tls::{DialTls, ListenerTls, load::TlsError, self_signed},
+};
+use cairn_member::transport::dialer::PeerDialer;
 use std::{sync::Arc, time::Duration};
 
 /// Loads the TLS settings for listeners and for dialling members. Generates missing certificates if the flags ask for

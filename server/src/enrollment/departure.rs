@@ -12,9 +12,9 @@ use super::{
     member_list::{ListError, MemberList},
     members_file::has_entry,
 };
-use crate::member::{Caller, Member, MemberId, RpcError};
 use cairn_core::founders::InitialCluster;
-use cairn_host::internal::StoreState;
+use cairn_host::process::StoreState;
+use cairn_member::{Caller, Member, MemberId, RpcError};
 use cairn_proto::etcdserverpb as pb;
 use futures_util::future::join_all;
 use std::time::Duration;

@@ -14,21 +14,18 @@ use super::{
     membership::{MemberPki, PkiError, machine_key, now_s},
     replacement::{ReplacementProof, read_proofs_except},
 };
-use crate::{
-    member::Member,
-    security::{
-        pki::{
-            PkiDir,
-            authority::AuthorityPem,
-            params,
-            renewal::{OwnCertificate, new_key},
-            token::{JoinRefusal, JoinToken, Secret},
-        },
-        tls::load::TlsError,
-    },
-};
 use cairn_core::registry::{AuthorityRecord, KeyRecord};
-use cairn_member::internal::current_settings;
+use cairn_host::security::{
+    pki::{
+        PkiDir,
+        authority::AuthorityPem,
+        params,
+        renewal::{OwnCertificate, new_key},
+        token::{JoinRefusal, JoinToken, Secret},
+    },
+    tls::load::TlsError,
+};
+use cairn_member::Member;
 use cairn_tls::{AcceptAnyServer, ConnectionSide, TrustStore};
 use parking_lot::Mutex;
 use rcgen::ExtendedKeyUsagePurpose::ServerAuth;
@@ -276,7 +273,7 @@ async fn admit(pki: &MemberPki, request: JoinRequest) -> Result<Result<JoinGrant
         endpoints: pki.member.voter_client_urls(),
         knows_authority: true,
         replaces,
-        recovered_from: current_settings(&pki.member).recovered_from.clone(),
+        recovered_from: pki.member.settings().recovered_from.clone(),
         cluster_id: pki.member.cluster_id().to_string(),
         member_ids: pki
             .member
@@ -364,7 +361,7 @@ fn check_chain(chain: &[CertificateDer<'_>], token: &JoinToken) -> Result<(), Jo
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::security::pki::test_support::founded;
+    use cairn_host::security::pki::test_support::founded;
 
     #[test]
     fn only_a_member_of_the_pinned_authority_gets_the_token() {

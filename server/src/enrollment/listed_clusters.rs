@@ -13,16 +13,9 @@ use super::{
     members_file::{ADMISSION_PATH, MembersFile},
     successors::Successors,
 };
-use crate::{
-    member::{
-        Member, MemberId,
-        peers::{http::reply, members::CLUSTER_ID},
-    },
-    net::transport::body::ResponseBody,
-};
 use cairn_core::state::members::peer_urls_of;
-use cairn_host::internal::{StoreState, run_blocking};
-use cairn_member::internal::{last_entry, leader_id, note_other_cluster};
+use cairn_host::{net::transport::body::ResponseBody, process::StoreState, run_blocking};
+use cairn_member::{Member, MemberId, peer_client::members::CLUSTER_ID, transport::http::reply};
 use futures_util::future::join_all;
 use http::{Response, StatusCode};
 use parking_lot::Mutex;
@@ -154,7 +147,7 @@ impl ListedClusters {
             _ => {}
         }
         if let Some(url) = url {
-            note_other_cluster(member, url);
+            member.note_other_cluster(url);
         }
         self.is_superseded.store(matches!(conflict, Some(ListConflict::Superseded(_))), Relaxed);
         *self.conflict.lock() = conflict;
@@ -180,7 +173,7 @@ pub(crate) fn store_state(file: &MembersFile, running: Option<&Member>) -> Store
         _ if file.is_recovering() => unknown("it is being recovered"),
         _ if file.is_stopping() => unknown("it is about to stop"),
         Some(member) => {
-            let (term, index) = last_entry(member);
+            let (term, index) = member.last_entry();
             let cluster_id = member.cluster_id().to_string();
             let revision = member.status().revision;
             StoreState::Open { cluster_id, term, index, revision, has_leader: member.has_leader() }
@@ -234,7 +227,7 @@ pub(super) fn serve(
     let headers = response.headers_mut();
     if let Some(member) = serving {
         headers.insert(CLUSTER_ID, member.cluster_id().to_string().parse().expect("hex digits"));
-        headers.insert(LEADER_ID, leader_id(member).into());
+        headers.insert(LEADER_ID, member.leader_id().into());
     }
     if let Some(member) = running {
         let predecessors = file.successions.predecessors_of(&member.cluster_id().to_string());

@@ -9,10 +9,10 @@
 use crate::{
     config::DaemonOptions,
     kubernetes::{KubernetesError, ObjectPath},
-    process::protections,
 };
 use cairn_core::founders::{InitialCluster, InitialClusterError, parse_initial_cluster};
-use cairn_host::internal::{STATEFUL_SET_ACCESS, run_blocking};
+use cairn_host::process::protections::Protection;
+use cairn_host::{process::protections, run_blocking};
 use parking_lot::Mutex;
 use std::{
     fs, io,
@@ -204,8 +204,10 @@ impl MemberList {
     pub async fn keep_current(&self) {
         while self.follows_stateful_set() {
             match self.refresh().await {
-                Err(ListError::Kubernetes(error)) => protections::report(STATEFUL_SET_ACCESS, error),
-                _ => protections::withdraw(STATEFUL_SET_ACCESS),
+                Err(ListError::Kubernetes(error)) => {
+                    protections::report(Protection::STATEFUL_SET_ACCESS, error)
+                }
+                _ => protections::withdraw(Protection::STATEFUL_SET_ACCESS),
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

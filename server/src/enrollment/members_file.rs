@@ -13,19 +13,16 @@ use super::{
     listed_clusters::{self, ListedClusters},
     member_list::{ListError, MemberList},
 };
-use crate::{
-    member::{
-        Caller, Member, MemberId, RpcError,
-        peers::{
-            dialer::PeerDialer,
-            http::reply,
-            members::{CLUSTER_ID, records},
-        },
-    },
-    net::transport::{body::ResponseBody, upload::IncomingBody},
-};
 use cairn_core::founders::InitialCluster;
-use cairn_host::internal::Successions;
+use cairn_host::{
+    net::transport::{body::ResponseBody, upload::IncomingBody},
+    process::Successions,
+};
+use cairn_member::{
+    Caller, Member, MemberId, RpcError,
+    peer_client::members::{CLUSTER_ID, records},
+    transport::{dialer::PeerDialer, http::reply},
+};
 use cairn_proto::etcdserverpb as pb;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Limited};

@@ -6,8 +6,11 @@
 //! Never     runs by itself: requests and `daemon::keeper` call it.
 
 use super::ca_chain;
-use crate::{
-    member::{Member, RpcError},
+use cairn_core::registry::{
+    AuthorityRecord, KeyRecord, KeysChange, MEMBER_TOO_OLD, NextAuthority, RegistryChange,
+};
+use cairn_host::{
+    run_blocking,
     security::{
         pki::{
             PkiDir,
@@ -15,14 +18,11 @@ use crate::{
             params,
             renewal::{OwnCertificate, TTL_MAX},
         },
-        tls::{load::TlsError, x509},
+        tls::load::TlsError,
     },
 };
-use cairn_core::registry::{
-    AuthorityRecord, KeyRecord, KeysChange, MEMBER_TOO_OLD, NextAuthority, RegistryChange,
-};
-use cairn_host::internal::run_blocking;
-use cairn_insight::message;
+use cairn_member::{Member, RpcError};
+use cairn_tls::x509;
 use rcgen::{ExtendedKeyUsagePurpose::ClientAuth, PublicKeyData as _, SubjectPublicKeyInfo};
 use std::time::{Duration, SystemTime};
 
@@ -54,13 +54,14 @@ pub fn now_s() -> i64 {
 
 /// Returns the record of a key of the machine with this peer URL.
 pub fn machine_key(own: OwnCertificate, authority: &str, peer_url: &str, member_id: u64) -> KeyRecord {
-    message!(KeyRecord {
+    KeyRecord {
         name: own.name().to_owned(),
         authority: authority.to_owned(),
         machine: peer_url.to_owned(),
         member_id,
         is_peer: own == OwnCertificate::Peer,
-    })
+        ..Default::default()
+    }
 }
 
 impl MemberPki {
@@ -87,13 +88,14 @@ impl MemberPki {
             if let Some(recorded) = recorded.as_ref().filter(|_| !is_new) {
                 self.assume_renewals(recorded, own).await?;
             }
-            let record = message!(AuthorityRecord {
+            let record = AuthorityRecord {
                 id: own.id.clone(),
                 certificate: own.pem(),
                 chain: self.with_files(ca_chain::read).await,
                 // A cluster that has recorded a CA has recorded its keys ever since, so only a later one can be missing.
-                admits_unrecorded: !is_new && recorded.is_none()
-            });
+                admits_unrecorded: !is_new && recorded.is_none(),
+                ..Default::default()
+            };
             match self.member.change_registry(RegistryChange::AdoptAuthority(record)).await {
                 Err(MEMBER_TOO_OLD) => return Ok(None),
                 adopted => adopted?,
@@ -134,7 +136,7 @@ impl MemberPki {
         &self,
         keys: impl IntoIterator<Item = (String, KeyRecord)>,
     ) -> Result<(), RpcError> {
-        let change = message!(KeysChange { keys: keys.into_iter().collect(), now_s: now_s() });
+        let change = KeysChange { keys: keys.into_iter().collect(), now_s: now_s() };
         self.member.change_registry(RegistryChange::RecordKeys(change)).await
     }
 
@@ -151,8 +153,12 @@ impl MemberPki {
         params::valid_until(&mut params, ttl.min(TTL_MAX));
         if authority.is_some() {
             let not_after_s = params.not_after.unix_timestamp();
-            let record =
-                message!(KeyRecord { name: user.to_owned(), authority: signer.id.clone(), not_after_s });
+            let record = KeyRecord {
+                name: user.to_owned(),
+                authority: signer.id.clone(),
+                not_after_s,
+                ..Default::default()
+            };
             self.record_keys([(key_id(&key.subject_public_key_info()), record)]).await?;
         }
         Ok(signer.sign(&params, key)?)
@@ -164,11 +170,12 @@ impl MemberPki {
         let present =
             self.with_files(move |dir| dir.authority(&id)).await?.ok_or(PkiError::OtherAuthority)?;
         let next = Authority::generate()?;
-        let record = message!(NextAuthority {
+        let record = NextAuthority {
             id: next.id.clone(),
             certificate: next.pem(),
             cross_certificate: present.cross_sign(&next)?.unwrap_or_default(),
-        });
+            ..Default::default()
+        };
         self.with_files(move |dir| dir.keep_key(&next)).await?;
         Ok(self.member.change_registry(RegistryChange::BeginRotation(record)).await?)
     }

@@ -19,7 +19,7 @@ use super::{
     member_list::ListError,
     members_file::{MembersFile, has_entry},
 };
-use crate::member::{Caller, Member};
+use cairn_member::{Caller, Member};
 use cairn_proto::etcdserverpb as pb;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};

@@ -7,13 +7,13 @@
 //!           3. no member hands out a proof against its own cluster.
 //! Never     stops a member: `daemon::replaced` does.
 
-use crate::security::{
-    pki::{PkiDir, authority::key_id, renewal::OwnCertificate},
-    tls::load::TlsError,
-};
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use cairn_core::registry::{KeyRecord, Registry};
+use cairn_host::security::{
+    pki::{PkiDir, authority::key_id, renewal::OwnCertificate},
+    tls::load::TlsError,
+};
 use rcgen::{KeyPair, PublicKeyData as _, SigningKey as _};
 use serde::{Deserialize, Serialize};
 
@@ -90,16 +90,18 @@ pub(crate) fn write_proofs(pki: &PkiDir, proofs: &[ReplacementProof]) -> Result<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::security::pki::renewal::{id_of, new_key};
     use cairn_core::registry::Revocation;
-    use cairn_insight::message;
+    use cairn_host::security::pki::renewal::{id_of, new_key};
 
     #[test]
     fn only_the_peer_key_of_a_present_member_stops_its_own_cluster() {
         let [key, other_key] = [(); 2].map(|()| new_key().expect("a key"));
         let sign = |id: &str, key| ReplacementProof::sign(id.to_owned(), key).expect("a proof");
-        let record = |is_peer, member_id, revocation: Revocation| {
-            message!(KeyRecord { is_peer, member_id, revocation: revocation.into() })
+        let record = |is_peer, member_id, revocation: Revocation| KeyRecord {
+            is_peer,
+            member_id,
+            revocation: revocation.into(),
+            ..Default::default()
         };
         let member = record(true, 1, Revocation::None);
         let renamed = ReplacementProof { cluster_id: "a".to_owned(), ..sign("b", &key) };
@@ -113,7 +115,7 @@ mod tests {
             ("the proof against another cluster", renamed, member.clone(), false),
             ("the signature of another key", forged, member, false),
         ] {
-            let registry = message!(Registry { keys: [(id_of(&key), record)].into() });
+            let registry = Registry { keys: [(id_of(&key), record)].into(), ..Default::default() };
             assert_eq!(proof.verify("a", &registry).is_some(), stops, "{case}");
         }
     }

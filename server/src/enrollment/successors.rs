@@ -10,8 +10,8 @@
 //!           2. the file names this member's cluster, and means nothing to a later store in the same directory.
 //! Never     asks another member: `listed_clusters` does.
 
-use cairn_engine::internal::{ReplaceOptions, replace_file};
-use cairn_host::internal::{SKIPPED_REVISIONS, StoreState};
+use cairn_engine::io::{ReplaceOptions, replace_file};
+use cairn_host::process::{SKIPPED_REVISIONS, StoreState};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, fs, io, path::Path};
 

@@ -10,17 +10,13 @@
 //! Never     diagnoses.
 
 use super::{Insight, unix_ms};
-use crate::{
-    member::{
-        Member, MemberId, RpcError,
-        peers::{REQUEST_ROUND_TRIPS, dialer::ConnectError, http::reply},
-        printable,
-    },
-    net::transport::{body::ResponseBody, upload::IncomingBody},
-};
 use bytes::Bytes;
-use cairn_insight::{AuditQuery, AuditResult, AuditResults, ClusterFacts, MemberFacts, Presence, message};
-use cairn_member::internal::member_health;
+use cairn_host::net::transport::{body::ResponseBody, upload::IncomingBody};
+use cairn_insight::{AuditQuery, AuditResult, AuditResults, ClusterFacts, MemberFacts, Presence};
+use cairn_member::{
+    Member, MemberId, RpcError, printable,
+    transport::{dialer::ConnectError, http::reply, timeouts::REQUEST_ROUND_TRIPS},
+};
 use cairn_proto::errors;
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use http::{Request, Response, StatusCode};
@@ -67,7 +63,7 @@ impl Insight {
                 join_all(facts.members.iter().map(|outline| self.member_facts(member, outline))).await;
             // After the wait for silent peers, this says whether their heartbeats have stopped too.
             if let Some(own) = facts.members.iter_mut().find(|facts| id_of(facts) == member.member_id()) {
-                own.health = member_health(member).name().into();
+                own.health = member.health().name().into();
             }
             facts.derive_from_members();
             facts.time_ms = unix_ms();
@@ -90,7 +86,7 @@ impl Insight {
                 PeerError::Older => Presence::Older,
                 PeerError::Failed(_) => Presence::Down,
             };
-            message!(MemberFacts { presence: presence.into(), error: error.to_string() })
+            MemberFacts { presence: presence.into(), error: error.to_string(), ..Default::default() }
         });
         if facts.presence() == Presence::Up {
             // The member has read its clock at some moment between the question and the answer.
@@ -107,7 +103,7 @@ impl Insight {
     async fn search_own_audit_log(&self, query: AuditQuery) -> AuditResult {
         match self.audit() {
             Some(audit) => audit.search(query).await,
-            None => message!(AuditResult { error: "it runs without --audit-log".into() }),
+            None => AuditResult { error: "it runs without --audit-log".into(), ..Default::default() },
         }
     }
 }
@@ -164,12 +160,13 @@ pub(crate) async fn search_audit_logs(
             _ if facts.presence() != Presence::Up => Err(PeerError::Failed(facts.error.clone())),
             id => request(member, id, AUDIT_PATH, query.encode_to_vec().into(), AUDIT_TIMEOUT).await,
         };
-        let mut found = found.unwrap_or_else(|error| message!(AuditResult { error: error.to_string() }));
+        let mut found =
+            found.unwrap_or_else(|error| AuditResult { error: error.to_string(), ..Default::default() });
         found.source.clone_from(&facts.name);
         found
     };
     let facts = insight.cluster_facts(member).await;
-    Ok(message!(AuditResults { members: join_all(facts.members.iter().map(search)).await }))
+    Ok(AuditResults { members: join_all(facts.members.iter().map(search)).await })
 }
 
 fn id_of(member: &MemberFacts) -> MemberId {

@@ -5,8 +5,8 @@
 //! Never     persists across restarts: Prometheus keeps the long history.
 
 use super::{Insight, unix_ms};
-use crate::member::{Member, MemberId};
-use cairn_insight::{Sample, message};
+use cairn_insight::Sample;
+use cairn_member::{Member, MemberId};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -74,7 +74,7 @@ impl Insight {
             let rise = |count: fn(&Sample) -> u64| count(&now).saturating_sub(count(&before));
             let (latency_ms, errors) = self.latency.end_period();
             self.history.note_connections(&member);
-            self.history.push(message!(Sample {
+            self.history.push(Sample {
                 time_ms: unix_ms(),
                 seconds,
                 requests: self.load.end_period(seconds),
@@ -88,7 +88,7 @@ impl Insight {
                 lagging_watchers: now.lagging_watchers,
                 latency_ms,
                 errors,
-            }));
+            });
             before = now;
         }
     }
@@ -100,7 +100,7 @@ impl Insight {
         let up_to =
             |seconds: f64| buckets.iter().find(|(bound, _)| *bound >= seconds).map_or(0, |(_, count)| *count);
         let syncs = up_to(f64::INFINITY);
-        message!(Sample {
+        Sample {
             revisions: revision as u64,
             syncs,
             sync_ms: self.metrics.wal_sync_seconds.sum() * 1000.0,
@@ -109,6 +109,7 @@ impl Insight {
             dropped_audit_lines: self.audit().map_or(0, |audit| audit.dropped_lines()),
             used_bytes,
             lagging_watchers: lagging_watchers as u64,
-        })
+            ..Default::default()
+        }
     }
 }

@@ -9,8 +9,10 @@
 //! Never     keeps a key's value, or more than the start of a key.
 
 use super::sketch::TopSketch;
-use crate::{member::printable, net::transport::buckets, telemetry::origin::CallOrigin};
-use cairn_insight::{Load, LoadRow, REQUEST_BYTES, message};
+use crate::telemetry::origin::CallOrigin;
+use cairn_host::net::transport::buckets;
+use cairn_insight::{Load, LoadRow, REQUEST_BYTES};
+use cairn_member::printable;
 use parking_lot::Mutex;
 use std::{
     collections::VecDeque,
@@ -107,18 +109,15 @@ impl LoadTracker {
     pub(super) fn end_period(&self, seconds: f64) -> u64 {
         let PeriodCounts { total, sketches, .. } = std::mem::take(&mut *self.present.lock());
         self.threshold.store(0, Relaxed);
-        let row = |name: &[u8], [requests, bytes, busy_seconds]: LoadSums| {
-            message!(LoadRow {
-                name: printable(name),
-                requests_per_second: requests / seconds,
-                bytes_per_second: bytes / seconds,
-                in_flight: busy_seconds / seconds,
-            })
+        let row = |name: &[u8], [requests, bytes, busy_seconds]: LoadSums| LoadRow {
+            name: printable(name),
+            requests_per_second: requests / seconds,
+            bytes_per_second: bytes / seconds,
+            in_flight: busy_seconds / seconds,
         };
         let [users, addresses, methods, prefixes] =
             sketches.map(|sketch| sketch.into_sums().map(|(name, sums)| row(&name, sums)).collect());
-        let period =
-            message!(Load { seconds, total: Some(row(b"", total)), users, addresses, methods, prefixes });
+        let period = Load { seconds, total: Some(row(b"", total)), users, addresses, methods, prefixes };
         // The sum keeps only the heaviest rows.
         let period = Load::sum([&period].into_iter());
         let mut past = self.past.lock();

@@ -21,12 +21,11 @@ pub(crate) use load::{CallLoad, LoadTracker};
 use crate::{
     audit::AuditLog,
     config::{DaemonOptions, tls::ListenPort},
-    member::{FairSemaphore, Member, MemberId, printable},
-    process::protections,
     telemetry::metrics::{CertificateRole, Metrics},
 };
-use cairn_insight::{CertificateEnd, MemberFacts, message};
-use cairn_member::internal::ClusterSetting;
+use cairn_host::process::protections;
+use cairn_insight::{CertificateEnd, MemberFacts};
+use cairn_member::{ClusterSetting, FairSemaphore, Member, MemberId, printable};
 use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::sync::{
@@ -162,8 +161,10 @@ impl Insight {
     fn certificate_ends(&self, role: CertificateRole) -> impl Iterator<Item = CertificateEnd> {
         let own = (false, self.metrics.certificate_days[role as usize].get());
         let authority = self.metrics.authority_days[role as usize].get().map(|days| (true, days));
-        [own].into_iter().chain(authority).map(move |(is_authority, days_left)| {
-            message!(CertificateEnd { connections: role.name().into(), is_authority, days_left })
+        [own].into_iter().chain(authority).map(move |(is_authority, days_left)| CertificateEnd {
+            connections: role.name().into(),
+            is_authority,
+            days_left,
         })
     }
 }

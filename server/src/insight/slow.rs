@@ -5,11 +5,9 @@
 //! Never     decides what is slow: `--warning-unary-request-duration` does.
 
 use super::unix_ms;
-use crate::{
-    member::{printable, stages::StageTimes},
-    telemetry::origin::CallOrigin,
-};
-use cairn_insight::{SlowRequest, StageTime, message};
+use crate::telemetry::origin::CallOrigin;
+use cairn_insight::{SlowRequest, StageTime};
+use cairn_member::{printable, stages::StageTimes};
 use parking_lot::Mutex;
 use std::{collections::VecDeque, time::Duration};
 
@@ -21,10 +19,9 @@ pub(crate) struct SlowRequests(Mutex<VecDeque<SlowRequest>>);
 impl SlowRequests {
     pub fn record(&self, origin: &CallOrigin, key: &[u8], spent: StageTimes) {
         let ms = |time: Duration| time.as_secs_f64() * 1000.0;
-        let stages = spent
-            .iter()
-            .map(|(stage, time)| message!(StageTime { name: stage.name().into(), took_ms: ms(time) }));
-        let request = message!(SlowRequest {
+        let stages =
+            spent.iter().map(|(stage, time)| StageTime { name: stage.name().into(), took_ms: ms(time) });
+        let request = SlowRequest {
             time_ms: unix_ms(),
             user: printable(origin.user_name()),
             address: printable(&*origin.address),
@@ -32,7 +29,7 @@ impl SlowRequests {
             key: printable(key),
             took_ms: ms(spent.total()),
             stages: stages.collect(),
-        });
+        };
         let mut requests = self.0.lock();
         requests.push_back(request);
         if requests.len() > REQUESTS_MAX {

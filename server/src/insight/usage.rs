@@ -10,13 +10,11 @@
 //! Never     reads a live value.
 
 use super::{Insight, sketch::TopSketch};
-use crate::{
-    member::{FairPermit, FairSemaphore, Member, RpcError},
-    memory::{Account, MemoryPool, Reservation},
-};
 use bytes::Bytes;
 use cairn_core::auth::needs::Grants;
-use cairn_insight::{UsageNode, UsageRequest, UsageResponse, message};
+use cairn_host::memory::{Account, MemoryPool, Reservation};
+use cairn_insight::{UsageNode, UsageRequest, UsageResponse};
+use cairn_member::{FairPermit, FairSemaphore, Member, RpcError};
 use cairn_mvcc::{KeyRange, OpError, RangeEnd, Reader, Revision};
 use cairn_proto::errors;
 use futures_util::{Stream, stream};
@@ -52,7 +50,7 @@ pub(crate) fn scan(
     stream::try_unfold(Some((task, counted)), async |running| {
         let Some((mut task, mut counted)) = running else { return Ok(None) };
         if counted.changed().await.is_ok() {
-            let response = message!(UsageResponse { counted: *counted.borrow_and_update() });
+            let response = UsageResponse { counted: *counted.borrow_and_update(), ..Default::default() };
             return Ok(Some((response, Some((task, counted)))));
         }
         let result = task.join_next().await.and_then(Result::ok).ok_or(errors::STOPPED)?;
@@ -179,7 +177,7 @@ impl UsageScan {
         let next_start = if let ScanPhase::Done(start) = self.phase { start } else { Bytes::new() };
         let counted = self.tree.root.entries();
         let (root, is_approximate) = self.tree.finish(&self.request);
-        message!(UsageResponse { counted, root: Some(root), is_approximate, next_start })
+        UsageResponse { counted, root: Some(root), is_approximate, next_start, ..Default::default() }
     }
 }
 
@@ -206,7 +204,7 @@ impl UsageSums {
     fn into_node(self, name: &[u8], is_key: bool, children: Vec<UsageNode>) -> UsageNode {
         let UsageSums { keys, live_bytes, history_changes, history_bytes } = self;
         let name = name.to_vec().into();
-        message!(UsageNode { name, is_key, keys, live_bytes, history_changes, history_bytes, children })
+        UsageNode { name, is_key, keys, live_bytes, history_changes, history_bytes, children }
     }
 }
 
@@ -324,8 +322,11 @@ mod tests {
         keys.for_each(|(key, live_bytes)| {
             tree.add(key.as_bytes(), UsageSums { live_bytes, ..UsageSums::default() })
         });
-        let (root, is_approximate) =
-            tree.finish(&message!(UsageRequest { prefix: prefix.to_owned().into(), children_max: 2 }));
+        let (root, is_approximate) = tree.finish(&UsageRequest {
+            prefix: prefix.to_owned().into(),
+            children_max: 2,
+            ..Default::default()
+        });
         (show(&root), is_approximate)
     }
 

@@ -4,7 +4,7 @@
 //! Owns      the digest, and the rule that distinguishes a member that has missed a change from one that lags.
 //! Never     covers a password, because each member of etcd 3.4 salts its own hash.
 
-use cairn_takeover::{EtcdFiles, internal::EtcdFilesExt as _};
+use cairn_takeover::EtcdFiles;
 use prost::Message;
 
 #[derive(Clone, Copy, PartialEq, Message)]

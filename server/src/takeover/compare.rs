@@ -13,9 +13,9 @@ use super::{
     survey::{ClusterSurvey, name_of},
     wire::{HashResponse, Report, Step},
 };
-use cairn_core::internal::DatabaseHashes;
+use cairn_core::etcd::DatabaseHashes;
 use cairn_proto::etcdserverpb as pb;
-use cairn_takeover::internal::{DatabasePosition, EtcdFilesExt as _, HashScope, ScopedHash};
+use cairn_takeover::{DatabasePosition, HashScope, ScopedHash};
 use std::{convert::Infallible, time::Duration};
 use tokio::{
     sync::OnceCell,

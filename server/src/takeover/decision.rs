@@ -18,10 +18,7 @@ use super::{
     wire::{CallError, Report, Stage},
 };
 use cairn_proto::etcdserverpb as pb;
-use cairn_takeover::{
-    agreement::Origin,
-    internal::{EtcdFilesExt as _, ScopedHash},
-};
+use cairn_takeover::{ScopedHash, agreement::Origin};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use std::collections::BTreeSet;
 
@@ -222,8 +219,8 @@ impl Takeover {
 mod tests {
     use super::*;
     use cairn_takeover::{
+        DatabasePosition,
         agreement::{LogSummary, VoterSet},
-        internal::DatabasePosition,
     };
 
     /// Returns whether member 1 of three takes the decision that member 3 reports.

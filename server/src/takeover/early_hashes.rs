@@ -6,9 +6,9 @@
 //! Never     compares two hashes: `decision` does.
 
 use super::{Takeover, survey::name_of, wire::EarlyHash};
-use crate::member::{Caller, Member};
+use cairn_member::{Caller, Member};
 use cairn_proto::etcdserverpb as pb;
-use cairn_takeover::internal::{HashScope, ScopedHash};
+use cairn_takeover::{HashScope, ScopedHash};
 use std::{convert::Infallible, time::Duration};
 use tokio::time::{sleep, timeout};
 use tracing::info;

@@ -4,13 +4,13 @@
 //! Owns      the paths and their JSON.
 //! Never     sends a message of etcd's Raft.
 
-use crate::member::{
-    peers::{dialer::PeerDialer, http::request_peer},
-    printable,
-};
 use bytes::Bytes;
 use cairn_core::{Version, etcd::Release};
-use cairn_takeover::internal::{HashScope, ScopedHash};
+use cairn_member::{
+    printable,
+    transport::{dialer::PeerDialer, http::request_peer},
+};
+use cairn_takeover::{HashScope, ScopedHash};
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use std::time::Duration;

@@ -10,16 +10,14 @@ use super::{
     survey::{ClusterSurvey, name_of},
     wire::{CallError, Report, Stage},
 };
-use crate::member::{ClusterId, MemberId, printable};
 use bytes::Bytes;
 use cairn_core::Version;
 use cairn_insight::{
     ClusterFacts, MemberFacts, Presence, Role, Standby, TakeoverPhase,
     diagnosis::{Finding, takeover_finding},
-    message,
 };
+use cairn_member::{ClusterId, MemberId, printable};
 use cairn_proto::etcdserverpb as pb;
-use cairn_takeover::internal::EtcdFilesExt as _;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
@@ -118,7 +116,7 @@ impl Takeover {
         let mut members =
             Vec::from_iter(survey.members.iter().map(|member| self.member_facts(&survey, &own, member)));
         members.sort_by(|one, other| one.name.cmp(&other.name));
-        message!(ClusterFacts {
+        ClusterFacts {
             cluster_id: ClusterId(self.cluster_id).to_string(),
             reported_by: printable(self.options.name.as_bytes()),
             time_ms: jiff::Timestamp::now().as_millisecond(),
@@ -126,7 +124,8 @@ impl Takeover {
             takeover: phase.into(),
             spare_voters,
             members,
-        })
+            ..Default::default()
+        }
     }
 
     fn member_facts(&self, survey: &ClusterSurvey, own: &Report, member: &pb::Member) -> MemberFacts {
@@ -152,7 +151,7 @@ impl Takeover {
             _ => (Presence::Older, report.map(|report| report.obstacle.clone()).unwrap_or_default()),
         };
         let id = MemberId(member.id).to_string();
-        message!(MemberFacts {
+        MemberFacts {
             name: name_of(member),
             role: if member.is_learner { Role::Learner } else { Role::Follower }.into(),
             client_urls: member.client_urls.iter().map(|url| printable(url.as_bytes())).collect(),
@@ -160,7 +159,8 @@ impl Takeover {
             standby: standby.into(),
             id,
             error,
-        })
+            ..Default::default()
+        }
     }
 
     /// Adds the takeover to the facts of a member that serves. An etcd that answers is no voter of Cairn.

@@ -6,19 +6,17 @@
 //!           2. no call goes to a URL before that has answered with this cluster's id.
 //! Never     reads a call: `api::grpc::takeover` does.
 
-use crate::{
-    config::DaemonOptions,
-    member::peers::{
-        dialer::PeerDialer,
-        http::{PeerResponse, request_peer},
-    },
-    security::tls::{
-        DialTls,
-        settings::{AllowedSubjects, DialTlsSettings, ServerTrust},
-    },
-};
+use crate::config::DaemonOptions;
 use cairn_client::{Channel, ConnectionOptions, Dialer, Endpoint, Io};
 use cairn_core::{RETRY_ELSEWHERE, RpcError};
+use cairn_host::security::tls::{
+    DialTls,
+    settings::{AllowedSubjects, DialTlsSettings, ServerTrust},
+};
+use cairn_member::transport::{
+    dialer::PeerDialer,
+    http::{PeerResponse, request_peer},
+};
 use cairn_proto::{
     errors,
     etcdserverpb::{

@@ -9,17 +9,17 @@
 
 use super::{Takeover, in_thread, wire::Stage};
 use cairn_client::{Channel, ResumingWatcher};
-use cairn_core::{etcd::EtcdDatabase, internal::hash_database, mirror::MirrorChange};
-use cairn_host::internal::run_blocking;
+use cairn_core::{
+    etcd::{EtcdDatabase, hash_database},
+    mirror::MirrorChange,
+};
+use cairn_host::run_blocking;
 use cairn_proto::{
     errors,
     etcdserverpb::{self as pb, kv_client::KvClient, maintenance_client::MaintenanceClient},
     mvccpb::event::EventType,
 };
-use cairn_takeover::{
-    HistoryCopy, Result, TakeoverError,
-    internal::{HashScope, HistoryCopyExt as _, ScopedHash},
-};
+use cairn_takeover::{HashScope, HistoryCopy, Result, ScopedHash, TakeoverError};
 use prost::Message as _;
 use std::{collections::VecDeque, fs::File, io::Write as _, time::Duration};
 use tokio::time::{Instant, sleep, timeout};

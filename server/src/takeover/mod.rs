@@ -38,22 +38,16 @@ pub(crate) use prerequisites::check_token_keys;
 pub(crate) use serve::is_peer_path;
 pub(crate) use wire::Stage;
 
-use crate::{
-    config::DaemonOptions,
-    member::{Member, peers::dialer::PeerDialer},
-};
+use crate::config::DaemonOptions;
 use auth_digest::AuthDigest;
 use cairn_core::{MemberId, state::members::peer_urls_of};
-use cairn_member::internal::{FlagValues, MemberOptions};
+use cairn_member::{Member, MemberOptions, flags::FlagValues, transport::dialer::PeerDialer};
 use cairn_proto::etcdserverpb as pb;
 use cairn_takeover::{
-    DataDirs, EtcdFiles, FinishedStore, Result, TakeoverError, TakeoverRecord,
+    Attempt, DataDirs, EtcdFiles, FinishedStore, Layout, Result, ScopedHash, Seal, TakeoverError,
+    TakeoverRecord,
     agreement::{LogSummary, Origin},
     check_space,
-    internal::{
-        Attempt, EtcdFilesExt as _, Layout, ScopedHash, Seal, check_layout, check_wal_space,
-        remove_working_files,
-    },
 };
 use compare::Verdict;
 use forward::Forwarder;
@@ -388,7 +382,7 @@ fn open_for_conversion(
     flags: &FlagValues,
 ) -> Result<EtcdFiles> {
     match record {
-        None => check_layout(dirs)?,
+        None => dirs.check_layout()?,
         Some(record) if record.is_installed => return Err(TakeoverError::RolledBack),
         Some(_) => {}
     }
@@ -411,7 +405,7 @@ fn check_files(dirs: &DataDirs, files: &EtcdFiles, flags: &FlagValues) -> Result
     if dirs.read_seal()?.is_none() {
         prerequisites::check_listed_members(&files.summary)?;
     }
-    check_wal_space(dirs)?;
+    dirs.check_wal_space()?;
     check_space(&Layout::of(dirs).base, &files.database, &dirs.options)
 }
 
@@ -431,7 +425,7 @@ fn reopen(dirs: &DataDirs, record: &TakeoverRecord) -> Result<(Option<EtcdFiles>
     let may_be_asked = source.is_some_and(|source| {
         source.member_id == record.member_id && source.members.iter().any(|member| is_awaited(member.id))
     });
-    remove_working_files(dirs)?;
+    dirs.remove_working_files()?;
     let files = (stage == Stage::Witness || may_be_asked).then(|| dirs.open_etcd_files().ok());
     Ok((files.flatten(), stage))
 }

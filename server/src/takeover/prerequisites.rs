@@ -10,14 +10,11 @@ use super::{
     survey::{ClusterSurvey, name_of},
     wire::Report,
 };
-use crate::{
-    config::DaemonOptions,
-    member::{MemberId, TokenKind, printable},
-};
+use crate::config::DaemonOptions;
 use cairn_core::state::members::peer_urls_of;
 use cairn_host::security::jwt::JwtProvider;
-use cairn_member::internal::{StartError, probe_http2};
-use cairn_takeover::{TakeoverError, agreement::LogSummary, internal::check_headroom};
+use cairn_member::{MemberId, StartError, TokenKind, printable, probe_http2};
+use cairn_takeover::{TakeoverError, agreement::LogSummary};
 use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
@@ -84,7 +81,7 @@ impl Takeover {
         loop {
             let dirs = self.dirs.clone();
             let obstacle =
-                in_thread(move || check_headroom(&dirs)).await.err().map(|error| error.to_string());
+                in_thread(move || dirs.check_headroom()).await.err().map(|error| error.to_string());
             self.survey.send_modify(|survey| survey.space_obstacle = obstacle);
             sleep(INTERVAL).await;
         }

@@ -11,7 +11,7 @@
 use super::{Takeover, forward::Forwarder, survey::ClusterSurvey};
 use cairn_client::Channel;
 use cairn_proto::etcdserverpb as pb;
-use cairn_takeover::internal::DatabasePosition;
+use cairn_takeover::DatabasePosition;
 use futures_util::future::join_all;
 use std::{collections::BTreeMap, convert::Infallible, time::Duration};
 use tokio::time::{sleep, timeout};

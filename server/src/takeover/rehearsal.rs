@@ -17,15 +17,13 @@ use super::{
     swap_plan::{PlannedSwap, plan_swaps},
     wire::Report,
 };
-use crate::{config::DaemonOptions, member::peers::dialer::PeerDialer};
+use crate::config::DaemonOptions;
 use backon::{ConstantBuilder, Retryable as _};
 use cairn_client::{Channel, ConnectionOptions, Endpoint};
 use cairn_core::etcd::{Release, ReplayError};
 use cairn_insight::text::counted;
-use cairn_takeover::{
-    DataDirs, EtcdFiles, TakeoverError,
-    internal::{EtcdFilesExt as _, HistoryCopyExt as _, check_layout, open_with_snapshot, outer_wal_dir},
-};
+use cairn_member::transport::dialer::PeerDialer;
+use cairn_takeover::{DataDirs, EtcdFiles, TakeoverError, outer_wal_dir};
 use serde::Serialize;
 use std::{
     fs::File,
@@ -117,7 +115,7 @@ impl Rehearsal<'_> {
             Some(snapshot) => snapshot.clone(),
             None => self.download_snapshot().await?,
         };
-        let open = async || open_with_snapshot(dirs, &snapshot);
+        let open = async || dirs.open_with_snapshot(&snapshot);
         let retries = ConstantBuilder::new().with_delay(POLL).with_max_times(LOG_READS_MAX);
         open.retry(retries).sleep(sleep).await.map_err(|error| match error {
             TakeoverError::Damaged { path, damage } => {
@@ -160,7 +158,7 @@ impl Rehearsal<'_> {
         let name = own.as_ref().map_or("this member".to_owned(), name_of);
         let success = format!("tables and WAL of {name} are readable, and the disk has room");
         self.record("files", described(checked, &success));
-        self.record("layout", described(check_layout(&dirs), "data and WAL stay on their volumes"));
+        self.record("layout", described(dirs.check_layout(), "data and WAL stay on their volumes"));
         self.report.reminders.extend(wal_reminder(&dirs));
 
         if self.options.force_new_cluster && files.summary.members.len() > 1 {

@@ -10,12 +10,10 @@ use super::{
     Takeover, in_thread,
     wire::{CopyPosition, HashResponse, PeerRequest, Report, Step, TAKEOVER_PATH},
 };
-use crate::{
-    ETCD_VERSION,
-    member::peers::http::reply,
-    net::transport::{body::ResponseBody, upload::IncomingBody},
-};
-use cairn_takeover::{Result, internal::EtcdFilesExt as _};
+use crate::ETCD_VERSION;
+use cairn_host::net::transport::{body::ResponseBody, upload::IncomingBody};
+use cairn_member::transport::http::reply;
+use cairn_takeover::Result;
 use http::{HeaderValue, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use prost::Message as _;

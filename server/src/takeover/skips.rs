@@ -12,12 +12,9 @@ use super::{
     progress::RunningPosition,
     survey::{ClusterSurvey, name_of},
 };
-use cairn_engine::internal::{FileAccess, ReplaceOptions, TempName, replace_file};
+use cairn_engine::io::{FileAccess, ReplaceOptions, TempName, replace_file};
 use cairn_proto::etcdserverpb as pb;
-use cairn_takeover::{
-    DataDirs, Result, TakeoverError,
-    internal::{DatabasePosition, Layout, etcd_database},
-};
+use cairn_takeover::{DataDirs, DatabasePosition, Layout, Result, TakeoverError};
 use prost::Message;
 use std::{
     collections::BTreeMap, convert::Infallible, io::ErrorKind, os::unix::fs::MetadataExt as _, time::Duration,
@@ -112,7 +109,7 @@ impl ClusterSurvey {
 /// Two restores of one snapshot can have the same revision, index and term, so only the file tells them apart.
 #[allow(clippy::disallowed_methods, reason = "async code calls it through a blocking thread")]
 fn database_modified_ns(dirs: &DataDirs) -> i64 {
-    let file = etcd_database(dirs).metadata();
+    let file = dirs.etcd_database().metadata();
     file.map_or(0, |file| file.mtime().wrapping_mul(1_000_000_000).wrapping_add(file.mtime_nsec()))
 }
 

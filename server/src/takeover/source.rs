@@ -16,9 +16,8 @@ use super::{
 };
 use cairn_core::{etcd::Release, quota::QuotaUsage, state::members::peer_urls_of};
 use cairn_takeover::{
-    EtcdFiles, FinishedStore, HistoryCopy, Result, SourcePage, TakeoverError,
-    agreement::Origin,
-    internal::{DatabasePosition, EtcdFilesExt as _, HashScope, HistoryCopyExt as _, ScopedHash},
+    DatabasePosition, EtcdFiles, FinishedStore, HashScope, HistoryCopy, Result, ScopedHash, SourcePage,
+    TakeoverError, agreement::Origin,
 };
 use prost::Message;
 use std::{

@@ -13,8 +13,8 @@ use super::{
     progress::RunningPosition,
     wire::{CallError, Report, Stage},
 };
-use crate::member::{Member, MemberId, peers::members::fetch_members, printable};
 use cairn_core::etcd::Release;
+use cairn_member::{Member, MemberId, peer_client::members::fetch_members, printable};
 use cairn_proto::etcdserverpb as pb;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use std::{

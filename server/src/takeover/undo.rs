@@ -7,17 +7,15 @@
 //! Never     decides when a seal may go: `cairn_takeover` does.
 
 use super::{data_dirs, members_of, runs_etcd, survey::name_of};
-use crate::{
-    config::DaemonOptions,
-    member::peers::{dialer::PeerDialer, http::request_peer, members::fetch_members},
-    net::transport::body::ResponseBody,
-};
+use crate::config::DaemonOptions;
 use bytes::Bytes;
-use cairn_proto::etcdserverpb as pb;
-use cairn_takeover::{
-    DataDirs, Result, TakeoverError,
-    internal::{Seal, UndoState, UndoStep, UndoVote, check_undo, next_undo_step, restore_etcd_files},
+use cairn_host::net::transport::body::ResponseBody;
+use cairn_member::{
+    peer_client::members::fetch_members,
+    transport::{dialer::PeerDialer, http::request_peer},
 };
+use cairn_proto::etcdserverpb as pb;
+use cairn_takeover::{DataDirs, Result, Seal, TakeoverError, UndoState, UndoStep, UndoVote, next_undo_step};
 use futures_util::future::join_all;
 use http::{Method, Response, StatusCode};
 use parking_lot::Mutex;
@@ -89,7 +87,7 @@ impl Undo {
             None if dirs.is_of_etcd() => UndoState::Unsealed,
             None => return Err(TakeoverError::CannotUndo(format!("{} has no seal", dirs.data.display()))),
             Some(seal) if seal.is_aborted => UndoState::Aborted,
-            Some(seal) => check_undo(&dirs, seal).map(|()| UndoState::Clean)?,
+            Some(seal) => dirs.check_undo(seal).map(|()| UndoState::Clean)?,
         };
         let log = dirs.open_etcd_files()?.summary;
         let origin = seal.as_ref().and_then(|seal| seal.record.origin.as_ref());
@@ -179,7 +177,7 @@ impl Undo {
                 (UndoState::Aborted, "No member has a write of Cairn. Recorded the takeover as aborted.")
             }
             UndoStep::Unseal => {
-                restore_etcd_files(&self.dirs)?;
+                self.dirs.restore_etcd_files()?;
                 (
                     UndoState::Unsealed,
                     "All members have aborted. Put etcd's files back, and removed the seal.",

@@ -5,9 +5,11 @@
 //! Never     retries.
 
 use super::{Takeover, auth_digest::AuthDigest};
-use crate::member::{peers::http::request_peer, printable};
-use cairn_takeover::agreement::{Acceptor, Ballot, LogSummary, Origin, Proposal};
-use cairn_takeover::internal::{DatabasePosition, HashScope};
+use cairn_member::{printable, transport::http::request_peer};
+use cairn_takeover::{
+    DatabasePosition, HashScope,
+    agreement::{Acceptor, Ballot, LogSummary, Origin, Proposal},
+};
 use http::{Method, StatusCode};
 use prost::{Enumeration, Message, Oneof};
 use std::time::Duration;

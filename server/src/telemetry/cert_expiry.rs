@@ -5,19 +5,15 @@
 //! Holds     each warning is logged once for a certificate.
 //! Never     changes a certificate.
 
-use crate::{
-    security::tls::{ReloadingTls, TlsSource, expiries::CertificateExpiry, x509},
-    telemetry::metrics::{CertificateRole, Metrics},
-};
+use crate::telemetry::metrics::{CertificateRole, Metrics};
+use cairn_host::security::tls::{ReloadingTls, TlsSource, expiries::CertificateExpiry};
+use cairn_tls::x509;
 use std::{
     sync::Arc,
     time::{Duration, SystemTime},
 };
 use tokio::{task::spawn_blocking, time::MissedTickBehavior};
 use tracing::warn;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::telemetry_cert_expiry::*;
 
 /// Fewer days left than one of these cause a warning.
 const WARNINGS: [i64; 4] = [30, 7, 1, 0];

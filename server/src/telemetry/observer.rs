@@ -4,11 +4,9 @@
 //! Owns      the warning for a slow apply (LG-7).
 //! Never     blocks the thread that reports an event.
 
-use crate::{
-    member::{CommandKind, LeaseChanges, Observer, RequestKind, config::PeerTime},
-    telemetry::metrics::{self, Metrics},
-};
+use crate::telemetry::metrics::{self, Metrics};
 use cairn_engine::ScrubStep;
+use cairn_member::{CommandKind, LeaseChanges, Observer, RequestKind, config::PeerTime};
 use cairn_syntax::format_duration;
 use std::{
     sync::Arc,

@@ -155,19 +155,19 @@ impl DataDirs {
     pub fn replace_witness_store(&self, store: FinishedStore) -> Result<()> {
         rename(&store.0, &store_file(&self.member()))
     }
-}
 
-/// Removes what a member needs only until its takeover is complete or undone.
-///
-/// # Errors
-/// If the disk fails.
-pub fn remove_working_files(dirs: &DataDirs) -> Result<()> {
-    let positions = Layout::of(dirs).positions_file();
-    // Clients may be waiting, and a file that a crash brings back does no harm. So this takes no sync.
-    if positions.exists() {
-        std::fs::remove_file(&positions).map_err(TakeoverError::io(&positions))?;
+    /// Removes what a member needs only until its takeover is complete or undone.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn remove_working_files(&self) -> Result<()> {
+        let positions = Layout::of(self).positions_file();
+        // Clients may be waiting, and a file that a crash brings back does no harm. So this takes no sync.
+        if positions.exists() {
+            std::fs::remove_file(&positions).map_err(TakeoverError::io(&positions))?;
+        }
+        self.remove_copy()
     }
-    dirs.remove_copy()
 }
 
 fn create_mark(dir: &Path) -> Result<()> {

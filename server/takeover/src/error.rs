@@ -17,7 +17,6 @@ use std::{
 pub type Result<T, E = TakeoverError> = std::result::Result<T, E>;
 
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum TakeoverError {
     #[error("cannot access {path}: {source}")]
     Io { path: PathBuf, source: io::Error },

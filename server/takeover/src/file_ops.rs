@@ -5,7 +5,7 @@
 //! Never     knows what a file contains.
 
 use crate::{Result, TakeoverError};
-use cairn_engine::internal::parent_of;
+use cairn_engine::io::parent_of;
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 use std::{
     fs::{self, File},

@@ -17,11 +17,10 @@ use crate::{
 use bytes::Bytes;
 use cairn_core::{
     etcd::{
-        EtcdDatabase, Release,
+        DatabaseHashes, EtcdDatabase, EtcdTables, Release, Roster, hash_database, hash_revisions,
         log::{EtcdEntry, LogError, LogReader, LogTail, sequence_of},
         v2::{self, V2Snapshot},
     },
-    internal::{DatabaseHashes, EtcdTables, Roster, hash_database, hash_revisions},
     mirror::MirrorChange,
     state::members::Members,
 };
@@ -174,48 +173,41 @@ impl EtcdFiles {
     }
 }
 
-/// Reads the WAL of a running etcd. A snapshot stands in for its database, which keeps changing.
-///
-/// # Errors
-/// If the files are corrupt. A write of etcd during the reading can look like that.
-pub fn open_with_snapshot(dirs: &DataDirs, snapshot: &Path) -> Result<EtcdFiles> {
-    let member = dirs.original_member();
-    EtcdFiles::read(&member.join("snap"), snapshot, &Layout::of(dirs).etcd_log_dirs(&member), None)
+impl DataDirs {
+    /// Reads the WAL of a running etcd. A snapshot stands in for its database, which keeps changing.
+    ///
+    /// # Errors
+    /// If the files are corrupt. A write of etcd during the reading can look like that.
+    pub fn open_with_snapshot(&self, snapshot: &Path) -> Result<EtcdFiles> {
+        let member = self.original_member();
+        EtcdFiles::read(&member.join("snap"), snapshot, &Layout::of(self).etcd_log_dirs(&member), None)
+    }
 }
 
-/// What the checks of a takeover need from etcd's files.
-pub trait EtcdFilesExt {
-    fn position(&self) -> DatabasePosition;
+impl EtcdFiles {
+    pub fn position(&self) -> DatabasePosition {
+        self.position
+    }
+
     /// Returns the last committed index, with the highest revision that a replay can have there.
-    fn committed_bound(&self) -> DatabasePosition;
-    fn tables(&self) -> EtcdTables;
+    pub fn committed_bound(&self) -> DatabasePosition {
+        self.committed_bound
+    }
+
+    pub fn tables(&self) -> EtcdTables {
+        self.tables
+    }
+
     /// Returns whether only a trial shows that the WAL can be replayed.
-    fn needs_trial_replay(&self, release: Option<Release>) -> bool;
+    pub fn needs_trial_replay(&self, release: Option<Release>) -> bool {
+        self.tables.needs_trial_replay(&self.entries, release)
+    }
+
     /// Returns `None` unless the database covers the scope.
     ///
     /// # Errors
     /// If the database is corrupt.
-    fn hash(&self, scope: HashScope) -> Result<Option<DatabaseHashes>>;
-}
-
-impl EtcdFilesExt for EtcdFiles {
-    fn position(&self) -> DatabasePosition {
-        self.position
-    }
-
-    fn committed_bound(&self) -> DatabasePosition {
-        self.committed_bound
-    }
-
-    fn tables(&self) -> EtcdTables {
-        self.tables
-    }
-
-    fn needs_trial_replay(&self, release: Option<Release>) -> bool {
-        self.tables.needs_trial_replay(&self.entries, release)
-    }
-
-    fn hash(&self, scope: HashScope) -> Result<Option<DatabaseHashes>> {
+    pub fn hash(&self, scope: HashScope) -> Result<Option<DatabaseHashes>> {
         if !self.position.covers(scope) {
             return Ok(None);
         }
@@ -286,7 +278,6 @@ fn read_after(path: &Path, segments: &[PathBuf]) -> Result<(EtcdDatabase<File>, 
 
 /// The members of a cluster, as the files of one of them show them.
 #[derive(Default)]
-#[non_exhaustive]
 pub struct FoundMembers {
     /// After the last entry.
     pub members: Members,

@@ -63,7 +63,7 @@ impl DataDirs {
 
     /// Returns whether `member` is etcd's. etcd adds a database to Cairn's directory before it gives up there.
     pub fn is_of_etcd(&self) -> bool {
-        etcd_database(self).exists() && !self.is_of_cairn()
+        self.etcd_database().exists() && !self.is_of_cairn()
     }
 
     pub fn is_of_cairn(&self) -> bool {
@@ -80,6 +80,35 @@ impl DataDirs {
         let new_member = (layout.placement == Placement::OnSnapVolume).then(|| self.member());
         let mut names = [self.etcd_member()].into_iter().chain(new_member).chain(log_names);
         names.find(|name| name.exists()).map(TakeoverError::InTheWay).map_or(Ok(()), Err)
+    }
+
+    /// Refuses a directory of etcd in which the swap would fail, or would move the data to another volume.
+    ///
+    /// # Errors
+    /// [`TakeoverError::SplitLayout`], [`TakeoverError::SharedWalDir`], [`TakeoverError::InTheWay`], or if this user may
+    /// not change a directory.
+    pub fn check_layout(&self) -> Result<()> {
+        // These may be old files that lie under the mount point of a missing volume.
+        if let Some(note) = find_volume_note(self.original_data()) {
+            return Err(TakeoverError::InTheWay(note));
+        }
+        check_swap(self)
+    }
+
+    /// Returns the path of etcd's database, before the swap.
+    pub fn etcd_database(&self) -> PathBuf {
+        self.original_member().join("snap/db")
+    }
+
+    /// Returns a path which shows that a member has had data here. Any one volume may be all that is mounted.
+    pub fn find_trace(&self) -> Option<PathBuf> {
+        let layout = Layout::of(self);
+        let seals = [layout.base.join(SEAL), self.original_data().join(SEAL)];
+        let log_dir = self.wal.clone().unwrap_or_else(|| self.original_member().join("wal"));
+        let log = SharedLogDir::new(log_dir);
+        let file =
+            seals.into_iter().find(|path| path.is_file()).or_else(|| find_volume_note(self.original_data()));
+        file.or_else(|| [log.etcd, log.partial].into_iter().find(|path| path.exists()))
     }
 }
 
@@ -168,22 +197,6 @@ impl Layout {
     }
 }
 
-/// Returns a path which shows that a member has had data here. Any one volume may be all that is mounted.
-pub fn find_trace(dirs: &DataDirs) -> Option<PathBuf> {
-    let layout = Layout::of(dirs);
-    let seals = [layout.base.join(SEAL), dirs.original_data().join(SEAL)];
-    let log_dir = dirs.wal.clone().unwrap_or_else(|| dirs.original_member().join("wal"));
-    let log = SharedLogDir::new(log_dir);
-    let file =
-        seals.into_iter().find(|path| path.is_file()).or_else(|| find_volume_note(dirs.original_data()));
-    file.or_else(|| [log.etcd, log.partial].into_iter().find(|path| path.exists()))
-}
-
-/// Returns the path of etcd's database, before the swap.
-pub fn etcd_database(dirs: &DataDirs) -> PathBuf {
-    dirs.original_member().join("snap/db")
-}
-
 /// Lists etcd's database and snapshot files. The volume may have other files too.
 fn etcd_files_in(snap: &Path) -> Vec<PathBuf> {
     let is_number = |text: &str| text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -193,19 +206,6 @@ fn etcd_files_in(snap: &Path) -> Vec<PathBuf> {
         name == "db" || numbers.is_some_and(|numbers| numbers.split('-').all(is_number))
     };
     list_files(snap).unwrap_or_default().into_iter().filter(is_of_etcd).collect()
-}
-
-/// Refuses a directory of etcd in which the swap would fail, or would move the data to another volume.
-///
-/// # Errors
-/// [`TakeoverError::SplitLayout`], [`TakeoverError::SharedWalDir`], [`TakeoverError::InTheWay`], or if this user may
-/// not change a directory.
-pub fn check_layout(dirs: &DataDirs) -> Result<()> {
-    // These may be old files that lie under the mount point of a missing volume.
-    if let Some(note) = find_volume_note(dirs.original_data()) {
-        return Err(TakeoverError::InTheWay(note));
-    }
-    check_swap(dirs)
 }
 
 /// Does the same, whatever has run in the directory before.

@@ -12,8 +12,6 @@ mod dirs;
 mod error;
 mod file_ops;
 mod files;
-#[doc(hidden)]
-pub mod internal;
 mod layout;
 #[cfg(test)]
 mod model;
@@ -33,6 +31,14 @@ mod volume_notes;
 pub use error::{Result, TakeoverError};
 pub use files::{EtcdFiles, SourcePage, list_segments, members_at};
 pub use layout::DataDirs;
+pub use layout::Layout;
+pub use outdated::{OutdatedDatabase, check_database_is_current};
+pub use proof::{DatabasePosition, HashScope, ScopedHash};
 pub use restored::convert_if_restored;
 pub use seal::TakeoverRecord;
+pub use seal::{Attempt, Seal};
+pub use snap_volume::{is_beside_volume, outer_wal_dir, resolve_data_dir, resolve_dirs};
+pub use store::is_witness_store;
 pub use store::{FinishedStore, HistoryCopy, check_space};
+pub use undo::{UndoState, UndoStep, UndoVote, next_undo_step};
+pub use volume_notes::{is_member_missing, update_volume_notes};

@@ -17,7 +17,7 @@ use crate::{
     layout::{Layout, Placement},
     names::{GUARD, SEAL},
 };
-use cairn_engine::internal::{FileAccess, ReplaceOptions, TempName, replace_file};
+use cairn_engine::io::{FileAccess, ReplaceOptions, TempName, replace_file};
 use prost::Message;
 use std::{fs, io::ErrorKind, path::Path};
 

@@ -16,9 +16,8 @@ use crate::{
 use bytes::Bytes;
 use cairn_core::{
     ClusterId,
-    etcd::{EtcdDatabase, LogReplayer, Release},
+    etcd::{EtcdDatabase, LogReplayer, Release, hash_change},
     founders::Founders,
-    internal::hash_change,
     mirror::MirrorChange,
     repair::store_file,
     replay::replay,
@@ -84,35 +83,39 @@ pub fn check_space(dir: &Path, database: &EtcdDatabase<File>, options: &Options)
     Err(TakeoverError::NoSpace { dir: dir.to_path_buf(), needed_bytes, free_bytes: space.free_bytes })
 }
 
-/// Refuses a conversion after which a WAL on a volume of its own would take no write.
-///
-/// # Errors
-/// [`TakeoverError::NoSpace`].
-pub fn check_wal_space(dirs: &DataDirs) -> Result<()> {
-    let Layout { base, shared_log: Some(log), .. } = Layout::of(dirs) else { return Ok(()) };
-    let room = |dir: &Path| dirs.options.vfs.room(dir).map_err(TakeoverError::io(dir));
-    let Some((data, wal)) = room(&base)?.zip(room(&log.dir)?) else { return Ok(()) };
-    // The size of a segment follows the volume of the data.
-    let needed_bytes = headroom_bytes(data.total_bytes) / 100 * WAL_HEADROOM_PERCENT;
-    if needed_bytes > wal.free_bytes {
-        return Err(TakeoverError::NoSpace { dir: log.dir, needed_bytes, free_bytes: wal.free_bytes });
+impl DataDirs {
+    /// Refuses to go on with a finished copy if the member would take no write.
+    ///
+    /// # Errors
+    /// [`TakeoverError::NoSpace`].
+    pub fn check_headroom(&self) -> Result<()> {
+        self.check_wal_space()?;
+        let dir = Layout::of(self).base;
+        let Some(space) = self.options.vfs.room(&dir).map_err(TakeoverError::io(&dir))? else {
+            return Ok(());
+        };
+        let needed_bytes = headroom_bytes(space.total_bytes);
+        if needed_bytes > space.free_bytes {
+            return Err(TakeoverError::NoSpace { dir, needed_bytes, free_bytes: space.free_bytes });
+        }
+        Ok(())
     }
-    Ok(())
-}
 
-/// Refuses to go on with a finished copy if the member would take no write.
-///
-/// # Errors
-/// [`TakeoverError::NoSpace`].
-pub fn check_headroom(dirs: &DataDirs) -> Result<()> {
-    check_wal_space(dirs)?;
-    let dir = Layout::of(dirs).base;
-    let Some(space) = dirs.options.vfs.room(&dir).map_err(TakeoverError::io(&dir))? else { return Ok(()) };
-    let needed_bytes = headroom_bytes(space.total_bytes);
-    if needed_bytes > space.free_bytes {
-        return Err(TakeoverError::NoSpace { dir, needed_bytes, free_bytes: space.free_bytes });
+    /// Refuses a conversion after which a WAL on a volume of its own would take no write.
+    ///
+    /// # Errors
+    /// [`TakeoverError::NoSpace`].
+    pub fn check_wal_space(&self) -> Result<()> {
+        let Layout { base, shared_log: Some(log), .. } = Layout::of(self) else { return Ok(()) };
+        let room = |dir: &Path| self.options.vfs.room(dir).map_err(TakeoverError::io(dir));
+        let Some((data, wal)) = room(&base)?.zip(room(&log.dir)?) else { return Ok(()) };
+        // The size of a segment follows the volume of the data.
+        let needed_bytes = headroom_bytes(data.total_bytes) / 100 * WAL_HEADROOM_PERCENT;
+        if needed_bytes > wal.free_bytes {
+            return Err(TakeoverError::NoSpace { dir: log.dir, needed_bytes, free_bytes: wal.free_bytes });
+        }
+        Ok(())
     }
-    Ok(())
 }
 
 fn headroom_bytes(total_bytes: u64) -> u64 {
@@ -323,24 +326,12 @@ impl HistoryCopy {
     }
 }
 
-/// The proof of a copy. One whole hash is made ahead, so that clients wait only for that of the later changes.
-pub trait HistoryCopyExt {
+impl HistoryCopy {
     /// Compares the copy, at its present revision, with a hash of etcd's data.
     ///
     /// # Errors
     /// [`TakeoverError::WrongHash`], or if the disk fails.
-    fn prove(&mut self, expected: ScopedHash) -> Result<()>;
-    /// Returns the hash of the changes since the last proof.
-    fn unproven(&self) -> Option<ScopedHash>;
-    fn unproven_bytes(&self) -> usize;
-    /// Makes the copy prove itself once it has the source's database, and replay the WAL by the rules of a release.
-    fn expect_source(&mut self, hash: Option<ScopedHash>, release: Option<Release>);
-    /// Returns the bytes that count against the quota.
-    fn held_bytes(&self) -> u64;
-}
-
-impl HistoryCopyExt for HistoryCopy {
-    fn prove(&mut self, expected: ScopedHash) -> Result<()> {
+    pub fn prove(&mut self, expected: ScopedHash) -> Result<()> {
         let (revision, floor) = self.revisions()?;
         let actual = if expected.scope.is_whole {
             let hash = self.store.reader().hash_kv_anew(revision)?.hash;
@@ -357,20 +348,23 @@ impl HistoryCopyExt for HistoryCopy {
         Ok(())
     }
 
-    fn unproven(&self) -> Option<ScopedHash> {
+    /// Returns the hash of the changes since the last proof.
+    pub fn unproven(&self) -> Option<ScopedHash> {
         self.unproven
     }
 
-    fn unproven_bytes(&self) -> usize {
+    pub fn unproven_bytes(&self) -> usize {
         self.unproven_bytes
     }
 
-    fn expect_source(&mut self, hash: Option<ScopedHash>, release: Option<Release>) {
+    /// Makes the copy prove itself once it has the source's database, and replay the WAL by the rules of a release.
+    pub fn expect_source(&mut self, hash: Option<ScopedHash>, release: Option<Release>) {
         self.source_hash = hash;
         self.source_release = release;
     }
 
-    fn held_bytes(&self) -> u64 {
+    /// Returns the bytes that count against the quota.
+    pub fn held_bytes(&self) -> u64 {
         self.db.raise_size();
         self.db.held_bytes()
     }

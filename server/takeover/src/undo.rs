@@ -9,14 +9,13 @@
 
 use crate::{
     DataDirs, Result, TakeoverError,
-    dirs::remove_working_files,
     file_ops::{list_files, move_files, remove_dir, remove_file, rename, sync_dir},
     layout::{Layout, Placement, SharedLogDir, is_inside},
     names::MARK,
     seal::Seal,
     volume_notes::remove_volume_notes,
 };
-use cairn_core::{internal::is_housekeeping, repair::store_file};
+use cairn_core::{repair::store_file, state::is_housekeeping};
 use cairn_engine::{
     inspect::with_store,
     wal::{LogInspector, LogRecord},
@@ -67,27 +66,60 @@ pub fn next_undo_step(
     }
 }
 
-/// Checks that etcd's files are whole, and that Cairn's have nothing that they lack.
-///
-/// # Errors
-/// [`TakeoverError::CannotUndo`], also if the files do not show that.
-pub fn check_undo(dirs: &DataDirs, seal: &Seal) -> Result<()> {
-    let refusal = |cause: &str| Err(TakeoverError::CannotUndo(cause.to_owned()));
-    let is_renamed = Layout::of(dirs).placement == Placement::Renamed;
-    if is_renamed && dirs.wal.as_ref().is_some_and(|wal| is_inside(wal, &dirs.member())) {
-        return refusal("0.3.0 has left etcd's WAL inside Cairn's directory `member`");
-    }
-    let checked = dirs.open_etcd_files().and_then(|_| match &seal.record.origin {
-        Some(origin) if dirs.is_of_cairn() => check_log(dirs, origin.index()),
-        _ if seal.record.is_installed || dirs.is_of_cairn() => {
-            refusal("the WAL with which Cairn began is gone")
+impl DataDirs {
+    /// Checks that etcd's files are whole, and that Cairn's have nothing that they lack.
+    ///
+    /// # Errors
+    /// [`TakeoverError::CannotUndo`], also if the files do not show that.
+    pub fn check_undo(&self, seal: &Seal) -> Result<()> {
+        let refusal = |cause: &str| Err(TakeoverError::CannotUndo(cause.to_owned()));
+        let is_renamed = Layout::of(self).placement == Placement::Renamed;
+        if is_renamed && self.wal.as_ref().is_some_and(|wal| is_inside(wal, &self.member())) {
+            return refusal("0.3.0 has left etcd's WAL inside Cairn's directory `member`");
         }
-        _ => Ok(()),
-    });
-    match checked {
-        Err(TakeoverError::Damaged { path, damage }) => refusal(&format!("{}: {damage}", path.display())),
-        Err(TakeoverError::Store(error)) => refusal(&error.to_string()),
-        other => other,
+        let checked = self.open_etcd_files().and_then(|_| match &seal.record.origin {
+            Some(origin) if self.is_of_cairn() => check_log(self, origin.index()),
+            _ if seal.record.is_installed || self.is_of_cairn() => {
+                refusal("the WAL with which Cairn began is gone")
+            }
+            _ => Ok(()),
+        });
+        match checked {
+            Err(TakeoverError::Damaged { path, damage }) => refusal(&format!("{}: {damage}", path.display())),
+            Err(TakeoverError::Store(error)) => refusal(&error.to_string()),
+            other => other,
+        }
+    }
+
+    /// Deletes Cairn's files, puts etcd's back, and removes the seal.
+    ///
+    /// # Errors
+    /// If the disk fails, or etcd's files cannot be opened in their places. The seal then stays.
+    pub fn restore_etcd_files(&self) -> Result<()> {
+        assert!(Seal::read(self)?.is_some_and(|seal| seal.is_aborted), "the first phase comes first");
+        let layout = Layout::of(self);
+        let member = self.member();
+        let staging = self.staging();
+        if layout.placement == Placement::InPlace {
+            remove_file(&member.join(MARK))?;
+            remove_file(&store_file(&member))?;
+            SIDE_FILES.iter().try_for_each(|name| remove_file(&member.join(name)))?;
+        } else if self.is_of_cairn() {
+            remove_dir(&staging)?;
+            rename(&member, &staging)?;
+            if layout.placement == Placement::Renamed {
+                // After a crash before this rename, `DataDirs::recover` takes the first one back.
+                rename(&self.etcd_member(), &member)?;
+            }
+        }
+        if let Some(log) = &layout.shared_log {
+            restore_log(log)?;
+        }
+        remove_dir(&staging)?;
+        self.remove_working_files()?;
+        remove_volume_notes(self.original_data())?;
+        self.open_etcd_files()?;
+        Seal::remove(self)
     }
 }
 
@@ -112,37 +144,6 @@ fn check_log(dirs: &DataDirs, origin_index: u64) -> Result<()> {
         }
         Ok(())
     })
-}
-
-/// Deletes Cairn's files, puts etcd's back, and removes the seal.
-///
-/// # Errors
-/// If the disk fails, or etcd's files cannot be opened in their places. The seal then stays.
-pub fn restore_etcd_files(dirs: &DataDirs) -> Result<()> {
-    assert!(Seal::read(dirs)?.is_some_and(|seal| seal.is_aborted), "the first phase comes first");
-    let layout = Layout::of(dirs);
-    let member = dirs.member();
-    let staging = dirs.staging();
-    if layout.placement == Placement::InPlace {
-        remove_file(&member.join(MARK))?;
-        remove_file(&store_file(&member))?;
-        SIDE_FILES.iter().try_for_each(|name| remove_file(&member.join(name)))?;
-    } else if dirs.is_of_cairn() {
-        remove_dir(&staging)?;
-        rename(&member, &staging)?;
-        if layout.placement == Placement::Renamed {
-            // After a crash before this rename, `DataDirs::recover` takes the first one back.
-            rename(&dirs.etcd_member(), &member)?;
-        }
-    }
-    if let Some(log) = &layout.shared_log {
-        restore_log(log)?;
-    }
-    remove_dir(&staging)?;
-    remove_working_files(dirs)?;
-    remove_volume_notes(dirs.original_data())?;
-    dirs.open_etcd_files()?;
-    Seal::remove(dirs)
 }
 
 fn restore_log(log: &SharedLogDir) -> Result<()> {

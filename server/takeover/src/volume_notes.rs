@@ -13,7 +13,7 @@ use crate::{
     names::{MEMBER_NOTE, SNAP_NOTE},
     snap_volume::enclosing_data_dir,
 };
-use cairn_engine::internal::{FileAccess, ReplaceOptions, replace_file};
+use cairn_engine::io::{FileAccess, ReplaceOptions, replace_file};
 use std::{
     fs,
     path::{Path, PathBuf},

@@ -9,7 +9,7 @@ use crate::{
     membership::add,
     support::{Daemon, run_to_end},
 };
-use cairn::member::MemberId;
+use cairn_member::MemberId;
 use cairn_proto::etcdserverpb as pb;
 use std::{
     io::{BufRead as _, BufReader, Write as _},

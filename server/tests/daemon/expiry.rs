@@ -157,7 +157,8 @@ fn a_revocation_keeps_the_crl_readable_for_the_user_of_the_member() {
 #[test]
 fn a_directory_of_a_member_takes_no_revocation_that_the_cluster_would_miss() {
     let dir = directory(&["init", "issue client alice"]);
-    fs::write(dir.path().join("certs").join(cairn::security::pki::SETTINGS_FILE), "{}").expect("written");
+    fs::write(dir.path().join("certs").join(cairn_host::security::pki::SETTINGS_FILE), "{}")
+        .expect("written");
     let (status, _, errors) = try_cert(dir.path(), "revoke alice");
     assert!(status == Some(1) && errors.contains("cairnctl certificate"), "{errors}");
 }

@@ -2,7 +2,7 @@
 //! Tests JSON web tokens as callers and operators use them.
 //!
 //! Owns      how long a token is valid, and what ends it.
-//! Never     knows how a token is signed: `cairn::security::jwt` tests that.
+//! Never     knows how a token is signed: `cairn_host::security::jwt` tests that.
 
 use crate::{
     certs::files,

@@ -11,8 +11,10 @@ use crate::{
     support::{WAIT_MAX, until},
 };
 use bytes::Bytes;
-use cairn::member::peers::wire::{Hello, MESSAGES_MAX, MessageBatch, SNAPSHOT, TALK, body, frame, raw_frame};
 use cairn_core::replica::message::{MessageKind, PeerEntry, PeerMessage};
+use cairn_member::transport::wire::{
+    Hello, MESSAGES_MAX, MessageBatch, SNAPSHOT, TALK, body, frame, raw_frame,
+};
 use cairn_proto::etcdserverpb as pb;
 use cairn_tests::request::put;
 use http_body_util::{BodyExt as _, Full};

@@ -6,8 +6,10 @@ use crate::{
     members::{Members, run},
 };
 use bytes::Bytes;
-use cairn::member::peers::wire::{frame, raw_frame};
-use cairn_member::internal::{FORWARD_CALL, ForwardedCall, ForwardedCaller};
+use cairn_member::{
+    FORWARD_CALL, ForwardedCall, ForwardedCaller,
+    transport::wire::{frame, raw_frame},
+};
 use cairn_proto::{errors, etcdserverpb as pb};
 use cairn_tests::request::{put, with_token};
 use http::StatusCode;

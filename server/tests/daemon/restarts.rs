@@ -15,16 +15,15 @@ use crate::{
 };
 use bytes::Bytes;
 use cairn::{
-    api::listen,
-    api::{ApiState, ListenerRole},
+    api::{ApiState, ListenerRole, listen},
     config::{
-        Config,
+        DaemonOptions,
         raw::{Invocation, RawConfig},
     },
-    log::Log,
-    member::{Member, Observer},
     telemetry::metrics::Metrics,
 };
+use cairn_host::log::Log;
+use cairn_member::{Member, Observer};
 use cairn_proto::{
     errors,
     etcdserverpb::{
@@ -104,8 +103,8 @@ impl Embedded {
         else {
             panic!("the flags are refused")
         };
-        let (config, _) = Config::new(&given).expect("a configuration");
-        let listeners = listen::bind_all(&config).expect("free ports");
+        let (config, _) = DaemonOptions::new(&given).expect("a configuration");
+        let listeners = listen::bind_listeners(&config).expect("free ports");
         let listener =
             listeners.into_iter().find(|listener| listener.role == ListenerRole::Client).expect("a listener");
         let member = Member::start(config.member.clone(), Arc::new(Quiet)).await.expect("it starts");

@@ -5,7 +5,7 @@
 //!           2. a printed value is read again as the same value.
 
 use cairn::config::{
-    Config, file,
+    DaemonOptions, file,
     raw::{Invocation, RawConfig},
     urls, value,
 };
@@ -44,7 +44,7 @@ fn flags(input: &[u8]) -> bool {
             false
         }
         Ok(Invocation::Help | Invocation::Version) => false,
-        Ok(Invocation::Serve(given)) => match Config::new(&given) {
+        Ok(Invocation::Serve(given)) => match DaemonOptions::new(&given) {
             Ok((config, _)) => {
                 assert!(!config.listen_client.is_empty() && config.heartbeat_ms > 0);
                 true

@@ -4,9 +4,9 @@
 //! Holds     no frame is larger than its reader allows, and a decoded message has the form in which it is sent.
 
 use bytes::Bytes;
-use cairn::member::peers::wire::{FrameReader, Hello, MessageBatch, frame};
 use cairn_core::replica::message::{MessageKind, PeerEntry, PeerMessage};
 use cairn_engine::fuzz::Target;
+use cairn_member::transport::wire::{FrameReader, Hello, MessageBatch, frame};
 use futures_util::FutureExt as _;
 use http_body_util::Full;
 use prost::Message as _;

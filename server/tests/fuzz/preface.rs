@@ -5,10 +5,13 @@
 //! Holds     a connection always ends after the client has sent its last byte.
 //! Never     reaches a method: the answer to each request is the length of its path.
 
-use cairn::net::transport::{
-    body::ResponseBody, connection::ConnectionState, http1, http2, protocol, upload::IncomingBody,
-};
 use cairn_engine::fuzz::Target;
+use cairn_host::{
+    memory::{Account, MemoryBudget},
+    net::transport::{
+        body::ResponseBody, connection::ConnectionState, http1, http2, protocol, upload::IncomingBody,
+    },
+};
 use cairn_http2::{PREFACE, PingPolicy, RequestHead, Settings};
 use futures_util::FutureExt as _;
 use http::{Request, Response};
@@ -47,10 +50,11 @@ async fn serve(mut stream: DuplexStream, answered: Arc<AtomicUsize>) -> io::Resu
     }
     let settings =
         Settings { streams_max: 100, pings: PingPolicy::Apart(Duration::from_secs(5)), keep_alive: None };
-    let server = http2::Http2Server { settings, debts: Some(Arc::default()), room: Arc::default() };
+    let server = http2::Http2Acceptor { settings, debts: Some(Arc::default()) };
+    let account = Account::unlimited(&MemoryBudget::new(1 << 30));
     let service = tower::service_fn(move |request| answer(request).map(Ok));
     let handler = |head: &RequestHead, upload| http2::adapt(service.clone(), head, upload);
-    server.serve(stream, &first, &ConnectionState::default(), handler, never).await
+    server.serve(stream, &first, &account, &ConnectionState::default(), handler, never).await
 }
 
 fn run(input: &[u8]) -> bool {

@@ -6,8 +6,8 @@
 
 use aws_lc_rs::hmac;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
-use cairn::security::jwt::{JwtConfig, JwtProvider, SigningMethod};
 use cairn_engine::fuzz::Target;
+use cairn_host::security::jwt::{JwtConfig, JwtProvider, SigningMethod};
 use std::sync::LazyLock;
 
 pub const JWT: Target = Target { name: "jwt", run, fix: |_| {}, samples, anchors: |_| vec![0, 30] };

@@ -6,20 +6,18 @@
 //! Never     makes random choices: the world does.
 
 use bytes::Bytes;
-use cairn_core::auth::Identity;
-use cairn_core::boot::{BootConfig, BootedMember};
-use cairn_core::internal::{BootError, Input, ReplicaExt, boot};
-use cairn_core::lessor::{CHECKPOINTS_PER_ENTRY, Lessor};
-use cairn_core::replica::conf::ConfChange;
-use cairn_core::replica::log::EntryKind;
-use cairn_core::replica::message::PeerMessage;
-use cairn_core::replica::{CommittedEntry, Effects, Leadership, Proposal, Replica, ReplicaError};
-use cairn_core::state::{ApplyResult, BatchOutcome, FatalError, ProposalContext, State};
-use cairn_core::watch::{
-    CatchUpPlan, CatchUpResult, CatchUpStep, HistoryError, Hub, HubOptions, ReaderHistory,
+use cairn_core::{
+    Command, EntryId, LogIndex, RpcError, Term,
+    auth::Identity,
+    boot::{BootConfig, BootError, BootedMember, boot},
+    lessor::{CHECKPOINTS_PER_ENTRY, Lessor},
+    replica::{
+        CommittedEntry, Effects, Input, Leadership, Proposal, Replica, ReplicaError, conf::ConfChange,
+        log::EntryKind, message::PeerMessage,
+    },
+    state::{ApplyResult, BatchOutcome, FatalError, ProposalContext, State},
+    watch::{CatchUpPlan, CatchUpResult, CatchUpStep, HistoryError, Hub, HubOptions, ReaderHistory},
 };
-use cairn_core::{Command, EntryId, LogIndex, RpcError, Term};
-use cairn_engine::internal::WalExt as _;
 use cairn_engine::{
     Db, Error, Scrub,
     io::{Budget, Progress},

@@ -11,8 +11,7 @@ use cairn_core::{
     Command,
     admission::{ClientId, Permit, WriteScheduler},
     boot::{BootConfig, StartMode},
-    internal::Input,
-    replica::message::PeerMessage,
+    replica::{Input, message::PeerMessage},
     watch::HubOptions,
 };
 use cairn_engine::{Options, io::Vfs, sim::SimVfs, wal::WalOptions};

@@ -13,8 +13,8 @@ use cairn_core::{
         command::{AuthCommand, encode_base64},
     },
     boot::{BootConfig, StartMode},
-    internal::Input,
     lessor::{REVOKES_PER_SCAN, SCAN_INTERVAL_MS},
+    replica::Input,
     watch::HubOptions,
 };
 use cairn_engine::{Options, io::Vfs, sim::SimVfs, wal::WalOptions};

@@ -158,7 +158,7 @@ fn is_found(name: &'static str, place: In) -> bool {
     let result = if has_stopped_there { "stops at" } else { "DOES NOT STOP AT" };
     println!("assertion: {name} {result} \"{assertion}\"");
     // Some of the assertions exist only in debug builds.
-    has_stopped_there || !cairn_engine::internal::HAS_DEBUG_ASSERTIONS
+    has_stopped_there || !cairn_engine::HAS_DEBUG_ASSERTIONS
 }
 
 /// Looks for the requested mistakes, and returns the names of those that were not found.

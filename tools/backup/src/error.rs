@@ -10,7 +10,6 @@ use std::{error::Error, fmt, io, sync::Arc};
 pub type Result<T = (), E = BackupError> = std::result::Result<T, E>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum ErrorKind {
     /// The options cannot work, or leave a choice open.
     Usage,

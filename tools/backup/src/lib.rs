@@ -17,8 +17,6 @@
 pub mod archive;
 mod error;
 pub mod files;
-#[doc(hidden)]
-pub mod internal;
 mod layout;
 pub mod load;
 pub mod moment;

@@ -7,7 +7,6 @@
 use std::sync::OnceLock;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum ProgressUnit {
     Bytes,
     Objects,

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use cairn_client::{ConnectionOptions, internal::TlsDialer};
+use cairn_client::{ConnectionOptions, TlsDialer};
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
 use http::header::AUTHORIZATION;

@@ -10,9 +10,6 @@ use std::process::ExitCode;
 use cairn_cli::signals::{StopSignal, StopSignals};
 
 use crate::cli::{BenchCommand, describe_mistake};
-#[doc(hidden)]
-#[allow(deprecated)]
-pub use crate::compat::COMMANDS;
 use crate::error::{BenchError, ErrorContext as _, Result};
 
 /// All requests were answered, and every goal has a result (met or missed).

@@ -11,7 +11,6 @@ pub mod commands;
 mod cli;
 mod client;
 mod cluster;
-mod compat;
 mod credentials;
 mod disk;
 mod driver;

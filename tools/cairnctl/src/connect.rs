@@ -19,8 +19,7 @@ use crate::{
     program::stands_in,
     prompt,
 };
-use cairn_client::internal::{TlsDialer, check_one_cluster};
-use cairn_client::{Channel, ConnectionOptions, Credentials, TransportError, race};
+use cairn_client::{Channel, ConnectionOptions, Credentials, TlsDialer, TransportError, race};
 use cairn_proto::{errors, etcdserverpb::AuthenticateRequest};
 use client::CallLimits;
 use http_body_util::{BodyExt as _, Full, Limited};
@@ -115,7 +114,7 @@ impl Connector {
     pub async fn connect(&self) -> Outcome<Client> {
         let channel = self.open(self.endpoints.clone()).await?;
         if !stands_in() {
-            check_one_cluster(&channel).await.map_err(|status| Failure::arguments(status.message()))?;
+            channel.check_one_cluster().await.map_err(|status| Failure::arguments(status.message()))?;
         }
         Ok(Client { channel: channel.with_retry_timeout(LONG_CALL_TIMEOUT), limits: self.limits })
     }

@@ -14,7 +14,7 @@ use crate::{
     flags::FlagValues,
     pki_dir,
 };
-use cairn_engine::internal::{ReplaceOptions, replace_file};
+use cairn_engine::io::{ReplaceOptions, replace_file};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,

@@ -15,7 +15,7 @@ use cairn_backup::{
     archive::name::ClusterHistory,
     moment::{Moment, local_time, unknown_time},
 };
-use cairn_insight::{TimeMark, TimesRequest, TimesResponse, message, times::revision_at};
+use cairn_insight::{TimeMark, TimesRequest, TimesResponse, times::revision_at};
 use tonic::{Code, Response};
 
 pub const AT: FlagSpec =
@@ -47,7 +47,7 @@ pub async fn revision_of(moment: Moment, client: &Client) -> Outcome<i64> {
         let now = local_time(now_ms.div_euclid(1000));
         return Err(Failure::arguments(format!("{time} lies in the future: the cluster's clock says {now}")));
     }
-    let request = message!(TimesRequest { from_second: Some(second), limit: 2 });
+    let request = TimesRequest { from_second: Some(second), limit: 2, ..Default::default() };
     let response = times(client, request).await?.ok_or_else(lacks_times)?;
     let revision = revision_at(&response.marks, second, response.revision);
     moment.check_against_steps(&response.clock_steps, now_ms, revision.ok())?;
@@ -58,7 +58,7 @@ pub async fn revision_of(moment: Moment, client: &Client) -> Outcome<i64> {
 
 /// Returns `None` from a server that keeps no times.
 pub async fn leader_time_ms(client: &Client) -> Outcome<Option<i64>> {
-    let response = times(client, message!(TimesRequest { needs_leader_time: true })).await?;
+    let response = times(client, TimesRequest { needs_leader_time: true, ..Default::default() }).await?;
     Ok(response.map(|response| response.time_ms))
 }
 
@@ -92,8 +92,11 @@ pub async fn marks_between(client: &Client, first: i64, last: i64) -> Outcome<Op
     let mut marks: Vec<TimeMark> = Vec::new();
     loop {
         let known = marks.last().map(|mark| mark.revision);
-        let request =
-            message!(TimesRequest { from_revision: known.map_or(first, |known| known + 1), limit: u32::MAX });
+        let request = TimesRequest {
+            from_revision: known.map_or(first, |known| known + 1),
+            limit: u32::MAX,
+            ..Default::default()
+        };
         let Some(response) = times(client, request).await? else { return Ok(None) };
         marks.extend(response.marks.into_iter().filter(|mark| Some(mark.revision) > known));
         if marks.last().is_none_or(|mark| mark.revision >= last || Some(mark.revision) == known) {

@@ -14,9 +14,6 @@ use std::fmt::Write as _;
 use base64::{Engine as _, prelude::BASE64_STANDARD as STANDARD};
 use serde::ser::{SerializeMap, Serializer};
 
-#[doc(hidden)]
-pub use crate::compat::bytes::*;
-
 /// Returns printable text. A backslash becomes `\\`. A byte that is not printable text becomes `\xNN`, and so does a
 /// space at either end.
 pub fn escaped(bytes: &[u8]) -> String {

@@ -10,14 +10,6 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-#[rustfmt::skip]
-#[path = "compat/cli.rs"]
-mod compat;
-#[doc(hidden)]
-pub use compat::*;
-
-pub use crate::compat::command_line::{Cli, Command, DefragArgs, SurgeryCommand, WalCommand};
-
 #[derive(Args, Debug)]
 pub struct ScrubArgs {
     #[command(flatten)]

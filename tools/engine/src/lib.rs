@@ -11,10 +11,7 @@ pub mod bytes;
 pub mod cli;
 mod command_line;
 mod commands;
-mod compat;
 mod copy;
-#[doc(hidden)]
-pub mod internal;
 mod interrupt;
 mod member_paths;
 pub mod new_file;

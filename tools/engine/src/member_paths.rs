@@ -11,13 +11,11 @@ use cairn_backup::files::FileFormat;
 use cairn_core::data_dir_owner::UNFINISHED_DIR;
 use cairn_core::repair::quarantine_file;
 use cairn_engine::inspect::Store;
-use cairn_engine::internal::LogSurvey;
 use cairn_engine::io::{StdVfs, Vfs};
 use cairn_engine::snapshot::BackupFiles;
+use cairn_engine::wal::LogSurvey;
 use cairn_mvcc::SCHEMA;
-use cairn_takeover::internal::{
-    check_database_is_current, is_witness_store, outer_wal_dir, resolve_data_dir,
-};
+use cairn_takeover::{check_database_is_current, is_witness_store, outer_wal_dir, resolve_data_dir};
 
 use crate::cli;
 use crate::outcome::{Failure, Outcome};

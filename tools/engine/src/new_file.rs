@@ -4,6 +4,6 @@
 //! Owns      the public paths of these steps.
 //! Never     has code: the storage engine shares it with the daemon.
 
-pub use cairn_engine::internal::{
+pub use cairn_engine::io::{
     CreateError, Leftover, PRIVATE_MODE, SHARED_MODE, create, discard, parent_of, rename,
 };

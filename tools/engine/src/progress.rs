@@ -13,9 +13,6 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressState, ProgressStyle};
 
 use crate::bytes::size;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::progress::*;
-
 const QUIET: Duration = Duration::from_secs(1);
 const REDRAWS_PER_SECOND: u8 = 10;
 /// The clock is read once in this many ticks, and at every tick of at least `MUCH` units.

@@ -4,8 +4,9 @@
 //! Owns      how a checkpoint shows its kind, and its revisions in the terms of that kind.
 //! Never     reads a tree.
 
+use cairn_engine::embedded::REVISION_SCHEMA;
+use cairn_engine::embedded::RevisionView;
 use cairn_engine::inspect::Store;
-use cairn_engine::internal::{REVISION_SCHEMA, revision_view};
 use cairn_engine::{AppendKey, Error, Schema, View};
 use cairn_mvcc::{InspectedStore, SCHEMA};
 
@@ -54,7 +55,7 @@ impl StoreKind {
     pub fn totals(self, view: View) -> Result<StoreTotals, Error> {
         if self == StoreKind::Revisions {
             let live_bytes = view.root(&REVISION_SCHEMA[0]).bytes as i64;
-            let revisions = revision_view(view);
+            let revisions = RevisionView::new(view);
             let compact_revision = if revisions.oldest() > 1 { revisions.oldest() as i64 } else { -1 };
             return Ok(StoreTotals { revision: revisions.newest() as i64, compact_revision, live_bytes });
         }

@@ -19,14 +19,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cairn_backup::load;
+use cairn_core::PeerRecord;
 use cairn_core::data_dir_owner::{DataDirOwner, UNFINISHED_COMMAND, UNFINISHED_DIR, UNFINISHED_LOG};
-use cairn_core::internal::PeerRecord;
-use cairn_engine::internal::{EmbeddedKind, WalExt as _};
+use cairn_engine::embedded::EmbeddedKind;
 use cairn_engine::io::{StdVfs, Vfs};
 use cairn_engine::wal::{LogPart, WalOptions};
 use cairn_engine::{Db, InstallId};
 use cairn_mvcc::SCHEMA;
-use cairn_takeover::internal::resolve_data_dir;
+use cairn_takeover::resolve_data_dir;
 use tempfile::TempDir;
 
 use crate::interrupt::{self, OutputStage};

@@ -31,9 +31,6 @@ use crate::{interrupt, target};
 pub use crate::commands::from_continuous::{RestoredMember, restore_point};
 pub use cairn_backup::files::{SnapshotError, SnapshotFile};
 
-#[doc(hidden)]
-pub use crate::compat::tasks::*;
-
 /// Why a task did not run to its end. The text is empty if the reader of the output has closed it.
 #[derive(Debug, thiserror::Error)]
 #[error("{failure}{}", files.as_ref().map(|state| format!("\n{state}")).unwrap_or_default())]
@@ -224,4 +221,18 @@ fn run_printing(json: bool, task: impl FnOnce(&mut Output) -> Outcome) -> Result
         let files = (!matches!(failure, Failure::OutputClosed)).then(interrupt::line_after_failure);
         TaskError { failure, files }
     })
+}
+
+/// Like `recover_cluster` with a new member, but returns the JSON report and prints nothing. The caller moves the
+/// member to its place.
+///
+/// # Errors
+/// As `restore_data_dir`.
+pub fn recover_with_report(
+    survivors: &[MemberArgs],
+    new: &RestoreArgs,
+) -> Result<serde_json::Value, TaskError> {
+    let report = run_capturing(|output| recover::run(survivors, Some(new), None, output))?;
+    *interrupt::stage() = interrupt::OutputStage::WithCaller;
+    Ok(report)
 }

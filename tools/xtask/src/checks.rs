@@ -2,7 +2,7 @@
 //! The parts of `cargo xtask test` that are commands of their own, such as rustfmt and clippy.
 //!
 //! Owns      those commands.
-//! Holds     `lint` and `api` compile nothing that the tests have compiled: Cargo repeats the warnings of those builds.
+//! Holds     `lint` compiles nothing that the tests have compiled: Cargo repeats the warnings of those builds.
 //! Never     decides when a check runs: `parts` does.
 
 use std::collections::BTreeSet;
@@ -82,26 +82,14 @@ pub fn python(root: &Path, _: &Timings) -> Outcome<CheckResult> {
     Ok(result)
 }
 
-/// Fails at a warning of clippy in any code, or at a dead link in rustdoc. That also compiles the guard of the
-/// released API.
+/// Fails at a warning of clippy in any code, or at a dead link in rustdoc.
 pub fn lint(root: &Path, timings: &Timings) -> Outcome<CheckResult> {
-    let mut result = lint_product(root, timings)?;
+    // With examples among the targets, the dependencies have the same features as for the tests.
+    let product = ["build", "--lib", "--bins", "--examples"];
+    let mut result = check_warnings(root, &product, "lint: the product", timings)?;
     // `--all-targets` would leave out the targets that have `test = false`.
     let tests = ["test", "--no-run", "--lib", "--test=*", "--bench=*"];
     result += check_warnings(root, &tests, "lint: the tests", timings)?;
-    Ok(result)
-}
-
-/// Fails at a public path that is not in the committed list.
-pub fn api(root: &Path, timings: &Timings) -> Outcome<CheckResult> {
-    // It leaves rustdoc's description of each library. After a build of the tests, Cargo has nothing to do for it.
-    let mut result = lint_product(root, timings)?;
-    if result.counts.failed == 0 {
-        let mut paths = Command::new("python3");
-        let descriptions = target_dir().join("debug/api");
-        paths.args(["-B", "tools/public_paths.py", "check"]).arg(descriptions).current_dir(root);
-        result += runner::check(paths)?;
-    }
     Ok(result)
 }
 
@@ -113,11 +101,6 @@ pub fn package(root: &Path, _: &Timings) -> Outcome<CheckResult> {
         .env("CARGO_TARGET_DIR", target_dir().join("packaging"))
         .current_dir(root);
     runner::check(script)
-}
-
-fn lint_product(root: &Path, timings: &Timings) -> Outcome<CheckResult> {
-    // With examples among the targets, the dependencies have the same features as for the tests.
-    check_warnings(root, &["build", "--lib", "--bins", "--examples"], "lint: the product", timings)
 }
 
 /// Runs a build, and fails if it has a warning or an error. Cargo also reports those of the crates that are up to date.

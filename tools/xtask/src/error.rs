@@ -7,7 +7,6 @@
 use std::fmt;
 
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub enum TaskError {
     /// The command line names no task, or something that the task does not have.
     Usage(String),

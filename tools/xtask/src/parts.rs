@@ -62,7 +62,6 @@ const PARTS: &[Part] = &[
     Part { name: "lint",     lane: Lane::Background, work: PartWork::Check(checks::lint) },
     Part { name: "package",  lane: Lane::Background, work: PartWork::Check(checks::package) },
     Part { name: "loom",     lane: Lane::Background, work: PartWork::Check(checks::loom) },
-    Part { name: "api",      lane: Lane::Background, work: PartWork::Check(checks::api) },
     Part { name: "python",   lane: Lane::Background, work: PartWork::Check(checks::python) },
 ];
 

@@ -147,7 +147,7 @@ pub fn release_tools(root: &Path, timings: &Timings) -> Outcome<Variables> {
 pub fn next_daemon(root: &Path, timings: &Timings) -> Outcome<(&'static str, PathBuf)> {
     let mut command = cargo_with_lints(root, &["build", "--bin=cairn", WITH_FEATURES_OF_TESTS]);
     command.arg("--features=cairn/next,cairn/failpoints");
-    // rustdoc must not describe these features as a part of the API.
+    // The weekly run lints these features.
     command.env(SKIP_LINTS, "1");
     // The features make Cargo compile these crates again, and the tests of this daemon mostly wait.
     for name in ["cairn-engine", "cairn-mvcc", "cairn-core"] {

@@ -15,7 +15,7 @@ use crate::{Outcome, TaskError};
 const LICENSED: &[&str] = &["rs", "proto", "py", "js", "mjs", "go", "sh", "c", "h"];
 
 /// Scripts without an extension.
-const SCRIPTS: &[&str] = &[".ci/cache", ".ci/compile", ".ci/run", ".ci/rustdoc"];
+const SCRIPTS: &[&str] = &[".ci/cache", ".ci/compile", ".ci/run"];
 
 /// The licence line must be among the first lines. It may follow a `#!` line.
 const HEAD_LINES: usize = 2;

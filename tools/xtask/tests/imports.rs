@@ -3,8 +3,7 @@
 //!
 //! Owns      what counts as an import: every path outside test code, be it in a `use`, an expression or a macro.
 //! Holds     1. the items that a crate's root defines count as one more module, `crate`;
-//!           2. a name that the root, `internal` or `compat` re-exports counts for the module that defines it;
-//!           3. a module may re-export its released names from `compat`. Any other use of `compat` is an import.
+//!           2. a name that the root re-exports counts for the module that defines it.
 //! Never     runs Cargo or git, expands a macro, or resolves a method call.
 
 mod manifests;
@@ -21,8 +20,6 @@ type Imports = BTreeMap<(String, String), ItemPath>;
 type ItemPath = Vec<String>;
 
 const ROOT: &str = "crate";
-const COMPAT: &str = "compat";
-const INTERNAL: &str = "internal";
 /// The name of a new item follows each of these.
 const ITEM_KEYWORDS: [&str; 8] = ["const", "enum", "fn", "static", "struct", "trait", "type", "union"];
 
@@ -173,11 +170,6 @@ fn top_module(module: &[String]) -> &str {
     module.first().map_or(ROOT, String::as_str)
 }
 
-/// Returns whether the job of a module is to show the names of other modules.
-fn is_facade(module: &[String]) -> bool {
-    matches!(top_module(module), ROOT | INTERNAL | COMPAT)
-}
-
 /// A path that the code of a top module names.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Reference {
@@ -259,7 +251,7 @@ impl CrateIndex {
             } else {
                 self.aliases.insert(scope.absolute(&[name]), target.clone());
             }
-            let only_re_exports = is_public && (is_facade(&scope.module) || top_module(&target) == COMPAT);
+            let only_re_exports = is_public && scope.module.is_empty();
             if !only_re_exports {
                 let importer = top_module(&scope.module).to_owned();
                 self.references.insert(Reference { importer, path: target, is_single_word: false });
@@ -294,7 +286,7 @@ impl CrateIndex {
         if !visited.insert(name.to_vec()) {
             return None;
         }
-        if is_facade(module)
+        if module.is_empty()
             && let Some(target) = self.aliases.get(name)
         {
             return self.resolve(&[target, &rest[1..]].concat(), visited);
@@ -312,13 +304,11 @@ impl CrateIndex {
         }
         // A path that names another top module needs no look-up, so it also counts if a macro defines its item.
         let first = path.first()?;
-        if first != importer && self.modules.contains(&path[..1]) && !is_facade(path) {
+        if first != importer && self.modules.contains(&path[..1]) {
             return Some(first.clone());
         }
         let imported = self.resolve(path, &mut BTreeSet::new())?;
-        // Released names are common words, such as `value`. The compiler warns where a deprecated one is really meant.
-        let is_ambiguous = *is_single_word && imported == COMPAT;
-        (imported != *importer && !is_ambiguous).then_some(imported)
+        (imported != *importer).then_some(imported)
     }
 
     fn imports(&self) -> Imports {
@@ -388,7 +378,7 @@ fn a_module_of_the_member_imports_only_those_before_it_in_the_table_of_layers() 
         found.unwrap_or_else(|| panic!("the table in {} gives `{module}` no layer", root.display()))
     };
     for ((from, to), path) in CrateIndex::from_root_file(&root).imports() {
-        if ![ROOT, COMPAT, INTERNAL].contains(&from.as_str()) {
+        if from != ROOT {
             assert!(position(&to) < position(&from), "`{from}` reaches up to `{}`", path.join("::"));
         }
     }
@@ -445,19 +435,4 @@ fn code_after_a_test_module_counts() {
 fn the_items_of_the_root_count_as_a_module() {
     let source = "mod a { struct Part(crate::Whole); } pub use a::Part; struct Whole(Part);";
     check(source, "a -> crate, crate -> a");
-}
-
-#[test]
-fn an_import_through_internal_or_compat_counts() {
-    for facade in [INTERNAL, COMPAT] {
-        let modules = format!("mod a {{ struct X; }} mod {facade} {{ pub use crate::a::X; }}");
-        check(&format!("{modules} mod m {{ use crate::{facade}::X; }}"), "m -> a");
-    }
-}
-
-#[test]
-fn a_module_may_re_export_its_released_names_but_not_use_them() {
-    let compat = "mod compat { pub type Old = crate::a::New; }";
-    check(&format!("{compat} mod a {{ pub use crate::compat::*; }}"), "compat -> a");
-    check(&format!("{compat} mod a {{ use crate::compat::Old; }}"), "a -> compat, compat -> a");
 }

@@ -6,7 +6,7 @@
 //!           2. a group that it admits has its place in the WAL and in memory, so a full disk leaves no write in doubt.
 //! Never     refuses a small command without a put, unless another process or database has taken the reserve.
 
-use cairn_engine::internal::{StoreFiles, UpkeepThread};
+use cairn_engine::embedded::{StoreFiles, UpkeepThread};
 use cairn_engine::{Error, Result};
 
 use super::command::{Command, Request};

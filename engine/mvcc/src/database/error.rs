@@ -6,8 +6,7 @@
 
 use std::io::ErrorKind;
 
-use cairn_engine::Error;
-use cairn_engine::internal::without_advice;
+use cairn_engine::{Error, without_advice};
 
 use crate::outcome::OpError;
 

@@ -24,7 +24,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use cairn_engine::Options;
-use cairn_engine::internal::{EmbeddedKind, StoreFiles};
+use cairn_engine::embedded::{EmbeddedKind, StoreFiles};
 
 use crate::read::Reader;
 use crate::trees::SCHEMA;

@@ -12,11 +12,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread;
 
-use cairn_engine::internal::{
-    DbExt as _, EMBEDDED_TERM, Maintenance, MaintenanceStep, StoreFiles, UpkeepThread,
+use cairn_engine::{
+    Db, Error, Result,
+    embedded::{EMBEDDED_TERM, Maintenance, MaintenanceStep, StoreFiles, UpkeepThread},
+    wal::{Entry, Record},
 };
-use cairn_engine::wal::{Entry, Record};
-use cairn_engine::{Db, Error, Result};
 use parking_lot::Mutex;
 
 use super::command::{Command, Request};

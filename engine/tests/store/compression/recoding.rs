@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The size of a store follows from its values and not from their history, and an erased value leaves no trace.
 
-use cairn_engine::internal::{DICTIONARIES_MAX, DbExt as _, ErasureStep, PageErasure, RecodingGoal};
 use cairn_engine::io::Progress;
+use cairn_engine::{DICTIONARIES_MAX, ErasureStep, PageErasure, RecodingGoal};
 
 use super::*;
 

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Logins, leases and locks beside the client's own transfers.
 
-use cairn_client::{Channel, LeaseSession, SessionEnd, internal::with_control_connections, renew_lease};
+use cairn_client::{Channel, LeaseSession, SessionEnd, renew_lease};
 use cairn_proto::{
     errors,
     etcdserverpb::{self as pb, kv_client::KvClient},
@@ -16,7 +16,7 @@ const TIME_LEFT: Duration = Duration::from_secs(6);
 
 fn behind_a_slow_link() -> (Arc<FakeCluster>, Channel) {
     let (cluster, channel) = FakeCluster::distant(1, Duration::from_millis(20));
-    (cluster, with_control_connections(&channel))
+    (cluster, channel.with_control_connections())
 }
 
 #[tokio::test(start_paused = true)]
@@ -103,7 +103,7 @@ async fn a_login_for_a_late_renewal_needs_no_new_connection() {
     let (cluster, channel) = FakeCluster::start(&[MemberHealth::Failing(errors::AUTH_NOT_ENABLED)], 100);
     let channel = with_password(&channel).with_retry_timeout(Duration::MAX);
     channel.log_in().await.expect("authentication is off");
-    let channel = with_control_connections(&channel);
+    let channel = channel.with_control_connections();
     *lock(&cluster.0[0].listener) = MemberHealth::Down;
     // The first attempts hang. Meanwhile the client must ask about authentication again.
     cluster.set(0, MemberHealth::Slow(Duration::from_secs(60)));
@@ -167,7 +167,7 @@ async fn only_an_idle_control_connection_is_closed() {
 async fn a_control_connection_leaves_a_sick_member_behind_a_load_balancer() {
     for fault in [MemberHealth::Frozen, MemberHealth::Leaderless] {
         let (cluster, channel) = FakeCluster::balanced().await;
-        let channel = with_control_connections(&channel);
+        let channel = channel.with_control_connections();
         renew_lease(&channel, 1, TIME_LEFT).await.expect("it is renewed");
         assert_eq!(cluster.count("LeaseKeepAlive"), [0, 1]);
         cluster.set(1, fault);
@@ -180,7 +180,7 @@ async fn a_control_connection_leaves_a_sick_member_behind_a_load_balancer() {
 async fn a_login_leaves_a_member_that_hangs_behind_a_load_balancer() {
     for (hang_s, waited_s_max) in [(0, 5), (600, 640)] {
         let (cluster, channel) = FakeCluster::balanced().await;
-        let channel = with_password(&with_control_connections(&channel));
+        let channel = with_password(&channel.with_control_connections());
         cluster.0.iter().for_each(|member| *lock(&member.token) = Some("good".into()));
         // These members answer probes. Only the first recovers, and never answers what it has got before.
         (0..2).for_each(|member| cluster.set(member, MemberHealth::Slow(Duration::from_secs(3600))));
@@ -198,7 +198,7 @@ async fn a_login_leaves_a_member_that_hangs_behind_a_load_balancer() {
 async fn a_grant_leaves_a_member_without_a_leader_for_one_that_takes_no_new_connection() {
     for listener in [MemberHealth::Down, MemberHealth::Frozen] {
         let (cluster, channel) = FakeCluster::connected(2).await;
-        let channel = with_control_connections(&channel);
+        let channel = channel.with_control_connections();
         cluster.set(0, MemberHealth::Leaderless);
         *lock(&cluster.0[1].listener) = listener;
         let granted = timeout(Duration::from_secs(4), LeaseSession::begin(&channel, 5)).await;
@@ -210,7 +210,7 @@ async fn a_grant_leaves_a_member_without_a_leader_for_one_that_takes_no_new_conn
 async fn only_the_first_impatient_caller_fails_while_dials_hang() {
     for pause_s in [2, 5, 600] {
         let (cluster, channel) = FakeCluster::connected(1).await;
-        let channel = with_control_connections(&channel);
+        let channel = channel.with_control_connections();
         *lock(&cluster.0[0].listener) = MemberHealth::Frozen;
         for call in 0..4 {
             let granted = timeout(Duration::from_millis(500), LeaseSession::begin(&channel, 5)).await;

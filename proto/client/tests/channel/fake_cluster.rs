@@ -5,9 +5,7 @@
 //! Never     stores a key, or opens a socket.
 
 use bytes::Bytes;
-use cairn_client::{
-    Channel, ConnectionOptions, Credentials, Dialer, Endpoint, Io, internal::with_balanced_endpoints,
-};
+use cairn_client::{Channel, ConnectionOptions, Credentials, Dialer, Endpoint, Io};
 use cairn_proto::{
     errors::{self, WireError},
     etcdserverpb::{self as pb, kv_client::KvClient, watch_client::WatchClient},
@@ -134,7 +132,7 @@ impl FakeCluster {
 
     /// Returns a channel whose only endpoint leads to the member with the fewest connections so far.
     pub fn through_balancer(self: &Arc<Self>) -> Channel {
-        let options = with_balanced_endpoints(ConnectionOptions::default());
+        let options = ConnectionOptions::default().with_balanced_endpoints();
         Channel::new(vec![Endpoint::new("unix:balancer")], self.clone(), options)
     }
 

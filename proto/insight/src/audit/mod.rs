@@ -26,7 +26,6 @@ const UNCERTAIN_RESULTS: [&str; 4] = ["Canceled", "DeadlineExceeded", "Unavailab
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum AuditOperation {
     Get,
     Watch,
@@ -45,7 +44,6 @@ pub enum AuditOperation {
 /// One operation of one request.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct AuditLine<'a> {
     /// RFC 3339 in UTC, with microseconds.
     pub time: Cow<'a, str>,
@@ -54,13 +52,13 @@ pub struct AuditLine<'a> {
     pub method: Cow<'a, str>,
     pub op: AuditOperation,
     #[serde(skip_serializing_if = "Option::is_none")]
-    key: Option<Cow<'a, str>>,
+    pub key: Option<Cow<'a, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    key_base64: Option<String>,
+    pub key_base64: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    range_end: Option<Cow<'a, str>>,
+    pub range_end: Option<Cow<'a, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    range_end_base64: Option<String>,
+    pub range_end_base64: Option<String>,
     /// The user, role, member or lease that the call is about.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub target: Option<Cow<'a, str>>,
@@ -83,7 +81,6 @@ pub struct AuditLine<'a> {
 /// every line that is missing.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct AuditMark {
     pub event: MarkEvent,
     pub member_id: String,
@@ -106,7 +103,6 @@ pub struct AuditMark {
 /// Why a member has written a mark.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum MarkEvent {
     Start,
     /// The run has ended, and the audit log has all its lines.
@@ -128,7 +124,6 @@ pub enum MarkEvent {
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct MarkedMember {
     pub id: String,
     pub name: String,

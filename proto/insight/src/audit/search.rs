@@ -30,7 +30,6 @@ const UNREAD_COMPRESSIONS: [(&[u8], &str); 3] =
 
 /// Why a file was not searched to its end.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum AuditFileError {
     #[error("it has no line of an audit log: if it is compressed, unpack it")]
     NoLines,

@@ -6,8 +6,7 @@
 
 use super::{Finding, Severity};
 use crate::{
-    ClusterFacts, EventKind, MemberFacts, Presence, Role, Standby,
-    internal::CLUSTER_MISMATCH,
+    CLUSTER_MISMATCH, ClusterFacts, EventKind, MemberFacts, Presence, Role, Standby,
     text::{counted, grouped, listed, shell_word, span},
 };
 

@@ -27,7 +27,6 @@ pub const FENCE_MARK: u64 = 0xfe9c_ed00;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum Severity {
     Healthy,
     /// The cluster serves, and something needs an operator.
@@ -48,7 +47,6 @@ impl Severity {
 
 /// One cause of trouble.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-#[non_exhaustive]
 pub struct Finding {
     /// A name that never changes, for scripts.
     pub id: &'static str,
@@ -77,7 +75,6 @@ impl Finding {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-#[non_exhaustive]
 pub struct Diagnosis {
     pub severity: Severity,
     /// The first cause, or a sentence that says that all is well.

@@ -64,7 +64,6 @@ struct ClientLoad {
 
 /// The statistics of a scheduler. Sizes are costs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct AdmissionStats {
     pub admitted_bytes: u64,
     pub queued_bytes: u64,

@@ -30,9 +30,6 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-#[doc(hidden)]
-pub use crate::compat::aliases::auth::*;
-
 /// The name of the user, and of the role, with all permissions.
 pub const ROOT: &str = "root";
 

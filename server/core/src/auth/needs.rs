@@ -16,9 +16,6 @@ use cairn_proto::{errors, etcdserverpb as pb};
 use pb::request_op::Request;
 use std::collections::BTreeSet;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::auth_needs::*;
-
 /// What the sender of a request may do, or why the sender may do nothing (AU-20).
 #[derive(Clone, Copy, Debug)]
 pub enum Grants<'a> {

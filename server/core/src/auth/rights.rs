@@ -9,9 +9,6 @@
 use bytes::Bytes;
 use cairn_proto::authpb::{Permission, permission::Type};
 
-#[doc(hidden)]
-pub use crate::compat::aliases::auth_rights::*;
-
 /// The end of an open range on the wire.
 pub const OPEN: &[u8] = b"\0";
 

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The error of a boot.
 //!
-//! Owns      its variants and their texts. A new variant needs one arm in `compat/boot.rs`.
+//! Owns      its variants and their texts.
 //! Never     chooses an exit code.
 
 use crate::{
@@ -11,7 +11,7 @@ use crate::{
     replica::{ReplicaStartError, log::LogError},
     state::FatalError,
 };
-use cairn_engine::{Error as EngineError, internal::without_advice};
+use cairn_engine::{Error as EngineError, without_advice};
 use std::path::PathBuf;
 
 /// Why a member cannot be made or opened. Its files are unchanged.

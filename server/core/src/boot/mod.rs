@@ -23,9 +23,8 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-#[doc(hidden)]
-pub use crate::compat::aliases::boot::*;
-pub use crate::compat::boot::{BootError, boot, first_log};
+pub use error::BootError;
+pub use open::{boot, first_log};
 
 /// The settings with which a member is made or opened.
 #[derive(Clone, Debug)]

@@ -24,12 +24,11 @@ use crate::{
         conf::{ChangeKind, ConfChange},
         log::{EntryKind, Promise, RaftLog, append_whole},
     },
-    state::{State, bounded::StateExt as _},
+    state::State,
 };
 use cairn_engine::{
     Db, Error as EngineError, InstallId, RecoveryReport,
-    internal::{END_MARKER_FILE, EntryPool, LogSurvey, LostEnd, open_if},
-    wal::{Evidence, HardState, LogBase, Wal, WalOptions},
+    wal::{END_MARKER_FILE, EntryPool, Evidence, HardState, LogBase, LogSurvey, LostEnd, Wal, WalOptions},
 };
 use cairn_mvcc::{SCHEMA, Store};
 use cairn_proto::membershippb::{Attributes, Member as MemberRecord, RaftAttributes};
@@ -168,7 +167,7 @@ fn force(
 }
 
 fn open_both(config: &BootConfig, wal_options: WalOptions) -> Result<MemberFiles, BootError> {
-    let (db, recovered) = open_if(&config.dir, SCHEMA, config.options.clone(), |found| {
+    let (db, recovered) = Db::open_if(&config.dir, SCHEMA, config.options.clone(), |found| {
         refuse_fallback_beyond_log(config, found)
     })?;
     let applied_index = recovered.meta.applied_index;
@@ -303,6 +302,25 @@ fn begins_late(config: &BootConfig) -> bool {
     survey.is_ok_and(|log| log.first_index > 1 && log.gap.is_none())
 }
 
+impl Founders {
+    /// Derives the ids and records of the first members.
+    ///
+    /// # Errors
+    /// If two members have the same id, or one has the id 0 (ID-4).
+    pub fn new(initial: &InitialCluster, cluster_token: &str) -> Result<Founders, BootError> {
+        let urls: Vec<&[String]> = initial.values().map(Vec::as_slice).collect();
+        let changes = founders(&urls, cluster_token)?;
+        let cluster_id = ClusterId(changes.first().map_or(0, |change| change.cluster_id));
+        let members = changes.into_iter().filter_map(|change| change.member).map(|member| {
+            let urls = member.raft_attributes.as_ref().map_or(&[][..], |attributes| &attributes.peer_urls);
+            let name = initial.iter().find(|(_, own)| own.as_slice() == urls).map(|(name, _)| name.clone());
+            let attributes = Attributes { name: name.unwrap_or_default(), client_urls: Vec::new() };
+            MemberRecord { member_attributes: Some(attributes), ..member }
+        });
+        Ok(Founders { cluster_id, members: members.collect() })
+    }
+}
+
 /// Creates the WAL of a member that is its own cluster and has applied nothing. Its store was filled by other means,
 /// and has the number `install`.
 ///
@@ -322,23 +340,6 @@ pub fn first_log(
     RaftLog::append(&wal, &entries, Some(promise))?;
     wal.sync()?;
     Ok(member_id)
-}
-
-/// Derives the ids and records of the first members.
-///
-/// # Errors
-/// If two members have the same id, or one has the id 0 (ID-4).
-pub fn derive_founders(initial: &InitialCluster, cluster_token: &str) -> Result<Founders, BootError> {
-    let urls: Vec<&[String]> = initial.values().map(Vec::as_slice).collect();
-    let changes = founders(&urls, cluster_token)?;
-    let cluster_id = ClusterId(changes.first().map_or(0, |change| change.cluster_id));
-    let members = changes.into_iter().filter_map(|change| change.member).map(|member| {
-        let urls = member.raft_attributes.as_ref().map_or(&[][..], |attributes| &attributes.peer_urls);
-        let name = initial.iter().find(|(_, own)| own.as_slice() == urls).map(|(name, _)| name.clone());
-        let attributes = Attributes { name: name.unwrap_or_default(), client_urls: Vec::new() };
-        MemberRecord { member_attributes: Some(attributes), ..member }
-    });
-    Ok(Founders { cluster_id, members: members.collect() })
 }
 
 /// Returns the first changes of a cluster: one for each member, with its peer URLs, sorted by id (BO-4).

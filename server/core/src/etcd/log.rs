@@ -12,9 +12,6 @@ use bytes::Bytes;
 use prost::Message;
 use std::io::{self, Read};
 
-#[doc(hidden)]
-pub use crate::compat::aliases::etcd_log::*;
-
 /// The largest record. etcd's requests have 1.5 MiB by default.
 pub const RECORD_BYTES_MAX: u64 = 128 << 20;
 /// The maximum number of bytes of entries after the database. etcd writes its database ten times per second.

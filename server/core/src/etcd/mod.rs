@@ -20,19 +20,19 @@ pub(crate) mod roster;
 mod save;
 pub mod v2;
 
+pub use hash::{DatabaseHashes, hash_change, hash_database, hash_revisions};
 pub use load::{EtcdDatabase, LoadError, LoadSummary};
 pub use older::{ConvertError, OLDEST, convert};
+pub use preflight::EtcdTables;
 pub use release::{ParseReleaseError, Release};
 pub use requests::{LogReplayer, ReplayError, ReplaySummary, replay};
 pub use restart::RestartFiles;
+pub use roster::Roster;
 pub use save::{DatabaseImage, SaveError, StateCapture};
 
 use cairn_mvcc::Revision;
 use cairn_proto::membershippb::{Attributes, Member, RaftAttributes};
 use serde::{Deserialize, Serialize};
-
-#[doc(hidden)]
-pub use crate::compat::aliases::etcd::*;
 
 // The buckets, in the order of the file.
 const ALARM: &[u8] = b"alarm";

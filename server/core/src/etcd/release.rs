@@ -23,7 +23,6 @@ pub struct Release {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("give a release from 3.4.0 to 3.7 with all three numbers, as `etcd --version` prints it")]
-#[non_exhaustive]
 pub struct ParseReleaseError;
 
 /// A rule that Cairn follows, and that early releases of etcd lack.

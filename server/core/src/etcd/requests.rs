@@ -49,7 +49,6 @@ pub struct ReplaySummary {
 
 /// Why a replay failed.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ReplayError {
     #[error(transparent)]
     State(#[from] FatalError),

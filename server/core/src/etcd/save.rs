@@ -22,10 +22,7 @@ use crate::{
     state::{ClusterView, FatalError, members, stored_auth, stored_lease, stored_limits, stored_registry},
 };
 use cairn_bbolt::{Layout, PairSink, WriteError};
-use cairn_mvcc::{
-    InspectedStore, KvRef, OpError, Revision, SmallTree, StoredChange,
-    internal::{ChangeSize, InspectedStoreExt as _},
-};
+use cairn_mvcc::{ChangeSize, InspectedStore, KvRef, OpError, Revision, SmallTree, StoredChange};
 use prost::Message as _;
 use std::{io::Write, sync::Arc};
 

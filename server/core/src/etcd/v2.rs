@@ -30,7 +30,6 @@ const HEAD_BYTES: u64 = 72;
 
 /// The content of a `.snap` file.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct V2Snapshot {
     /// The last entry that it contains.
     pub index: u64,

@@ -16,7 +16,6 @@ const REMEMBER_BACKUP: u8 = 2;
 const FORGET_BACKUP: u8 = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum HistoryEntry {
     /// Gives the history this id, unless its id has changed after the entry `seen_index`.
     Name {

@@ -15,6 +15,7 @@ pub(crate) mod targets;
 
 pub use entry::HistoryEntry;
 pub use recent::{AccessSnapshot, RecentChanges, StateChange};
+pub use targets::{BACKUP_TARGETS_MAX, BackupTargetEntry};
 
 use crate::registry::Registry;
 use bytes::Bytes;
@@ -27,7 +28,6 @@ const RECORD_KEY: &[u8] = b"history";
 
 /// What all members have stored.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-#[non_exhaustive]
 pub struct HistoryRecord {
     /// 0 if the history has no id yet.
     #[prost(fixed64, tag = "1")]
@@ -45,7 +45,6 @@ pub struct HistoryRecord {
 
 /// The part of the state that the calls of a backup read.
 #[derive(Default)]
-#[non_exhaustive]
 pub struct History {
     pub record: HistoryRecord,
     pub recent: RecentChanges,

@@ -17,7 +17,6 @@ const CHANGES_MAX: usize = 16_384;
 const SNAPSHOTS_MAX: usize = 64;
 
 /// All users, roles and limits, and the registry.
-#[non_exhaustive]
 pub struct AccessSnapshot {
     pub auth: Auth,
     pub limits: Vec<Limit>,
@@ -26,7 +25,6 @@ pub struct AccessSnapshot {
 
 /// The last of the changes that came after one revision, and within one second.
 #[derive(Clone)]
-#[non_exhaustive]
 pub struct StateChange {
     pub revision: i64,
     pub index: u64,

@@ -37,11 +37,6 @@ pub(super) struct BackupTargets {
     backups_forgotten: u64,
 }
 
-/// Returns the targets from which the cluster expects a backup.
-pub fn backup_targets(history: &History) -> &[String] {
-    history.targets.names_in(&history.record)
-}
-
 impl BackupTargetEntry {
     pub fn into_entry(self, request_id: u64) -> Bytes {
         let request = Command::LeaseCheckpoint(Default::default()).encode(request_id);
@@ -90,6 +85,11 @@ impl History {
             self.targets = targets;
         }
         Ok(())
+    }
+
+    /// Returns the targets from which the cluster expects a backup.
+    pub fn backup_targets(&self) -> &[String] {
+        self.targets.names_in(&self.record)
     }
 }
 

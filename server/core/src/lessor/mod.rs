@@ -484,34 +484,21 @@ impl Lessor {
     }
 }
 
-/// What only Cairn's own member asks of a [`Lessor`].
-pub(crate) mod ext {
-    use super::Lessor;
-
-    pub trait LessorExt {
-        /// Stops the time of all leases during each later pause. The caller scans at least every `SCAN_INTERVAL_MS`.
-        fn credit_pauses(&mut self, now_ms: u64);
-
-        /// Stops the time of all leases while nothing can be committed. A renewal may need an entry: a login, or the end
-        /// of a checkpoint.
-        fn set_commits_stalled(&mut self, now_ms: u64, are_stalled: bool);
-
-        /// Notes that a leader was elected, which may be any member.
-        fn note_election(&mut self, now_ms: u64);
+impl Lessor {
+    /// Stops the time of all leases during each later pause. The caller scans at least every `SCAN_INTERVAL_MS`.
+    pub fn credit_pauses(&mut self, now_ms: u64) {
+        self.clock.notice_pauses(now_ms);
     }
 
-    impl LessorExt for Lessor {
-        fn credit_pauses(&mut self, now_ms: u64) {
-            self.clock.notice_pauses(now_ms);
-        }
+    /// Stops the time of all leases while nothing can be committed. A renewal may need an entry: a login, or the end
+    /// of a checkpoint.
+    pub fn set_commits_stalled(&mut self, now_ms: u64, are_stalled: bool) {
+        self.clock.set_stopped(now_ms, are_stalled);
+    }
 
-        fn set_commits_stalled(&mut self, now_ms: u64, are_stalled: bool) {
-            self.clock.set_stopped(now_ms, are_stalled);
-        }
-
-        fn note_election(&mut self, now_ms: u64) {
-            self.elected_ms = [self.elected_ms[1], Some(now_ms)];
-        }
+    /// Notes that a leader was elected, which may be any member.
+    pub fn note_election(&mut self, now_ms: u64) {
+        self.elected_ms = [self.elected_ms[1], Some(now_ms)];
     }
 }
 
@@ -591,7 +578,7 @@ mod tests {
     #[test]
     fn a_pause_of_the_leader_costs_a_lease_one_scan_interval_and_revives_none() {
         let mut lessor = leading();
-        ext::LessorExt::credit_pauses(&mut lessor, 0);
+        lessor.credit_pauses(0);
         for (id, ttl_s) in [(1, 2), (2, 5), (3, 5)] {
             assert!(grant(&mut lessor, 0, id, ttl_s));
         }
@@ -739,7 +726,7 @@ mod tests {
         (0..3_600_000).step_by(SCAN_INTERVAL_MS as usize).find(|&now_ms| {
             if now_ms % term_ms == 0 {
                 lessor.demote();
-                ext::LessorExt::note_election(&mut lessor, now_ms);
+                lessor.note_election(now_ms);
                 lessor.promote(now_ms + 1, 1000);
             }
             for (id, remaining_s) in lessor.checkpoints_due(now_ms, 1) {

@@ -20,7 +20,6 @@ const HEADER_FIELD: u32 = 100;
 
 /// One such entry.
 #[derive(Clone, PartialEq, Eq, Oneof)]
-#[non_exhaustive]
 pub enum LimitEntry {
     #[prost(message, tag = "1")]
     Change(ChangeRequest),

@@ -53,7 +53,6 @@ const _: () = assert!(LIMITS_MAX == 1000 && NAME_BYTES_MAX == 256, "the texts ab
 /// What a limit applies to.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Enumeration)]
 #[repr(i32)]
-#[non_exhaustive]
 pub enum SubjectKind {
     Unknown = 0,
     Prefix = 1,
@@ -62,7 +61,6 @@ pub enum SubjectKind {
 
 /// The user or the prefix of a limit.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
-#[non_exhaustive]
 pub struct Subject {
     #[prost(enumeration = "SubjectKind", tag = "1")]
     pub kind: i32,
@@ -90,7 +88,6 @@ impl Subject {
 
 /// One limit. A bound of 0 is no bound.
 #[derive(Clone, PartialEq, Eq, Message)]
-#[non_exhaustive]
 pub struct Limit {
     #[prost(message, required, tag = "1")]
     pub subject: Subject,
@@ -116,7 +113,6 @@ impl Limit {
 
 /// Sets or removes the limit of a subject. A field that is absent keeps its value.
 #[derive(Clone, PartialEq, Eq, Message)]
-#[non_exhaustive]
 pub struct ChangeRequest {
     #[prost(message, required, tag = "1")]
     pub subject: Subject,
@@ -166,12 +162,10 @@ impl ChangeRequest {
 
 /// Asks for all limits.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-#[non_exhaustive]
 pub struct ListRequest {}
 
 /// A limit with its usage, and what it has done on one member since that member started.
 #[derive(Clone, PartialEq, Eq, Message)]
-#[non_exhaustive]
 pub struct LimitStatus {
     #[prost(message, required, tag = "1")]
     pub limit: Limit,
@@ -202,7 +196,6 @@ pub struct LimitStatus {
 
 /// The answer to both methods. After a change it has only the limit that was set.
 #[derive(Clone, PartialEq, Eq, Message)]
-#[non_exhaustive]
 pub struct LimitList {
     /// Prefixes come before users, and both are sorted by name.
     #[prost(message, repeated, tag = "1")]

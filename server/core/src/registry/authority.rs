@@ -23,7 +23,6 @@ pub fn authority_id(name: &[u8]) -> String {
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
-#[non_exhaustive]
 pub struct AuthorityRecord {
     #[prost(string, tag = "1")]
     pub id: String,
@@ -58,7 +57,6 @@ pub struct AuthorityRecord {
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
-#[non_exhaustive]
 pub struct NextAuthority {
     #[prost(string, tag = "1")]
     pub id: String,

@@ -15,7 +15,6 @@ use std::collections::BTreeMap;
 const FIELD_KEY: [u8; 3] = [0xb2, 0xbc, 0x07];
 
 #[derive(Clone, PartialEq, Oneof)]
-#[non_exhaustive]
 pub enum RegistryChange {
     #[prost(message, tag = "1")]
     Settings(SettingsChange),
@@ -56,7 +55,6 @@ struct RegistryEntry {
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
-#[non_exhaustive]
 pub struct SettingsChange {
     /// An empty value removes the setting.
     #[prost(btree_map = "string, string", tag = "1")]
@@ -67,7 +65,6 @@ pub struct SettingsChange {
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
-#[non_exhaustive]
 pub struct KeysChange {
     #[prost(btree_map = "string, message", tag = "1")]
     pub keys: BTreeMap<String, KeyRecord>,
@@ -78,7 +75,6 @@ pub struct KeysChange {
 
 /// A member has the key of the next CA.
 #[derive(Clone, PartialEq, Eq, Message)]
-#[non_exhaustive]
 pub struct MemberProgress {
     #[prost(fixed64, tag = "1")]
     pub member_id: u64,

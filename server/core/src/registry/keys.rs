@@ -17,7 +17,6 @@ pub(super) const KEYS_MAX: usize = 10_000;
 /// Why a key has no permissions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Enumeration)]
 #[repr(i32)]
-#[non_exhaustive]
 pub enum Revocation {
     None = 0,
     Operator = 1,
@@ -28,7 +27,6 @@ pub enum Revocation {
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
-#[non_exhaustive]
 pub struct KeyRecord {
     /// The common name of its certificates.
     #[prost(string, tag = "1")]

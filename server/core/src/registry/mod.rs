@@ -12,9 +12,11 @@ mod entry;
 mod keys;
 pub(crate) mod succession;
 
+pub use abort::{ABORT_UNDER_WAY, ABORT_UNSUPPORTED, NOTHING_TO_ABORT, is_part_of_abort};
 pub use authority::{AuthorityRecord, NextAuthority, authority_id};
 pub use entry::{KeysChange, MemberProgress, RegistryChange, SettingsChange};
 pub use keys::{KeyRecord, Revocation};
+pub use succession::{REPLACED_FILE, inherit_trust, rotated_out, write_registry};
 
 use crate::RpcError;
 use bytes::Bytes;
@@ -60,7 +62,6 @@ pub const ROTATION_NOT_READY: RpcError = registry_error(
 );
 
 #[derive(Clone, PartialEq, Message)]
-#[non_exhaustive]
 pub struct Registry {
     /// By the names of their flags.
     #[prost(btree_map = "string, string", tag = "1")]
@@ -83,7 +84,6 @@ pub struct Registry {
 
 /// The users and roles that a live migration has copied last, and the state of authentication at its source.
 #[derive(Clone, PartialEq, Eq, Message)]
-#[non_exhaustive]
 pub struct MirroredUsers {
     #[prost(bool, tag = "1")]
     pub is_enabled: bool,

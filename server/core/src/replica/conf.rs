@@ -12,9 +12,6 @@ use cairn_proto::membershippb;
 use prost::Message;
 use raft::eraftpb;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::replica_conf::*;
-
 #[derive(Clone, PartialEq, Message)]
 struct SingleMessage {
     #[prost(int32, tag = "1")]

@@ -1,9 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The inputs of a replica.
 //!
-//! Owns      their type, which may gain variants in any release, and the choice of the handler for each.
+//! Owns      their type, and the choice of the handler for each.
 //! Holds     a replica that waits for a snapshot to be installed ignores every input.
-//! Never     sees the released `replica::Input`, which `compat` converts.
 
 use super::{
     Effects, Proposal, Replica,
@@ -73,33 +72,10 @@ pub enum Input<W, R> {
     LogHangs,
 }
 
-/// How Cairn's own crates drive a [`Replica`]. This is a trait because an inherent method would be public API.
-pub trait ReplicaExt<W, R> {
+impl<W, R> Replica<W, R> {
     /// Processes one of several inputs that arrived together. Then [`Replica::settle`] makes one append to the WAL, and
     /// one message to each peer, for all of them.
-    fn handle_input(&mut self, now_ms: u64, input: Input<W, R>, effects: &mut Effects<W, R>);
-
-    /// Processes one input as a turn of its own. The caller performs the effects.
-    fn handle_and_settle(&mut self, now_ms: u64, input: Input<W, R>, effects: &mut Effects<W, R>);
-
-    fn health(&self) -> Health;
-
-    /// Returns for how many election timeouts this leader has committed none of its entries. Followers whose disks hang
-    /// still respond to heartbeats, so it keeps the lead.
-    fn commit_stall(&self) -> u64;
-
-    /// Returns whether this member has just forgotten a dead leader, and expects a new one soon.
-    fn is_failing_over(&self) -> bool;
-
-    /// Returns the reason if this member has begun a leadership transfer by itself since the last call.
-    fn take_handover(&mut self) -> Option<HandoverReason>;
-
-    /// Returns the peers to which this leader should not transfer leadership if it has a choice.
-    fn poor_successors(&self) -> Vec<u64>;
-}
-
-impl<W, R> ReplicaExt<W, R> for Replica<W, R> {
-    fn handle_input(&mut self, now_ms: u64, input: Input<W, R>, effects: &mut Effects<W, R>) {
+    pub fn handle_input(&mut self, now_ms: u64, input: Input<W, R>, effects: &mut Effects<W, R>) {
         if self.installing {
             return;
         }
@@ -137,28 +113,34 @@ impl<W, R> ReplicaExt<W, R> for Replica<W, R> {
         self.note_leadership(now_ms, effects);
     }
 
-    fn handle_and_settle(&mut self, now_ms: u64, input: Input<W, R>, effects: &mut Effects<W, R>) {
+    /// Processes one input as a turn of its own. The caller performs the effects.
+    pub fn handle_and_settle(&mut self, now_ms: u64, input: Input<W, R>, effects: &mut Effects<W, R>) {
         self.handle_input(now_ms, input, effects);
         self.settle(now_ms, effects);
     }
 
-    fn health(&self) -> Health {
+    pub fn health(&self) -> Health {
         self.health.health(self.node.raft.raft_log.persisted)
     }
 
-    fn commit_stall(&self) -> u64 {
+    /// Returns for how many election timeouts this leader has committed none of its entries. Followers whose disks hang
+    /// still respond to heartbeats, so it keeps the lead.
+    pub fn commit_stall(&self) -> u64 {
         self.health.commit_stall()
     }
 
-    fn is_failing_over(&self) -> bool {
+    /// Returns whether this member has just forgotten a dead leader, and expects a new one soon.
+    pub fn is_failing_over(&self) -> bool {
         self.failover.is_some()
     }
 
-    fn take_handover(&mut self) -> Option<HandoverReason> {
+    /// Returns the reason if this member has begun a leadership transfer by itself since the last call.
+    pub fn take_handover(&mut self) -> Option<HandoverReason> {
         self.handover.take()
     }
 
-    fn poor_successors(&self) -> Vec<u64> {
+    /// Returns the peers to which this leader should not transfer leadership if it has a choice.
+    pub fn poor_successors(&self) -> Vec<u64> {
         let peers = self.progress().map(|(peer, _)| peer).filter(|peer| *peer != self.node.raft.id);
         peers.filter(|peer| self.health.is_poor_successor(*peer)).collect()
     }

@@ -16,9 +16,6 @@ use raft::{
 };
 use std::{cell::RefCell, collections::BTreeSet, sync::Arc};
 
-#[doc(hidden)]
-pub use crate::compat::aliases::replica_log::*;
-
 /// One entry of the Raft log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogEntry {

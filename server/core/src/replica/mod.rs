@@ -40,7 +40,8 @@ use election::ElectionBackoff;
 use failover::Failover;
 use fetch::EntryFetcher;
 pub use fetch::LogRead;
-use health::{HandoverReason, HealthMonitor};
+use health::HealthMonitor;
+pub use health::{HandoverReason, Health, HostStatus};
 pub use io::{CommittedEntry, Effects, Leadership, Proposal, ReplicaError};
 use log::{EntryKind, LogEntry, LogStorage, Promise, RaftLog, from_raft};
 use message::{MessageKind, PeerEntry, PeerMessage, gather};
@@ -57,15 +58,7 @@ use std::{
     sync::Arc,
 };
 
-#[doc(hidden)]
-pub use crate::compat::aliases::replica::*;
-pub use crate::compat::input::Input;
-
-/// The old name of [`message`].
-#[deprecated(note = "use `message`")]
-pub mod peer {
-    pub use super::message::*;
-}
+pub use input::Input;
 
 /// The maximum number of appends on their way to one follower (RT-1).
 const MESSAGES_IN_FLIGHT: usize = 512;

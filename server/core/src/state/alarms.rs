@@ -130,12 +130,6 @@ impl Alarms {
         self.active.insert((alarm, member), end);
         true
     }
-
-    /// Restores an alarm that only an operator ends.
-    #[deprecated(note = "use `restore_entry`")]
-    pub fn restore(&mut self, key: &Bytes) -> bool {
-        self.restore_entry(key, &Bytes::new())
-    }
 }
 
 #[cfg(test)]

@@ -28,8 +28,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use cairn_engine::failpoints::failpoint;
-use cairn_engine::internal::HAS_DEBUG_ASSERTIONS;
+use cairn_engine::{HAS_DEBUG_ASSERTIONS, failpoints::failpoint};
 use cairn_mvcc::{Batch, OpError, SmallTree};
 use cairn_proto::{errors, etcdserverpb as pb, membershippb};
 use prost::Message;

@@ -18,7 +18,6 @@ use crate::{
     timeline::{Timeline, stamp_of},
 };
 use cairn_engine::failpoints::failpoint;
-use cairn_mvcc::internal::BatchExt as _;
 use cairn_proto::etcdserverpb::alarm_request::AlarmAction;
 use std::sync::Mutex;
 

@@ -12,7 +12,6 @@
 
 pub mod alarms;
 mod applying;
-pub(crate) mod bounded;
 pub(crate) mod entries;
 mod limiting;
 pub mod members;
@@ -43,20 +42,16 @@ use crate::{
 use alarms::Alarms;
 use applying::{BatchApplier, BatchEffects};
 use bytes::Bytes;
-use cairn_engine::failpoints::failpoint;
-use cairn_engine::internal::rechecking;
-use cairn_mvcc::internal::BatchExt as _;
+use cairn_engine::{failpoints::failpoint, rechecking};
 use cairn_mvcc::{OpError, Reader, RevisionEvents, SmallTree, Store, TxnDone};
 use cairn_proto::{etcdserverpb as pb, membershippb};
+pub use entries::is_housekeeping;
 use limiting::AppliedLimits;
 pub use limiting::stored_limits;
 use members::{Members, REMOVED};
 use prost::Message;
 pub use registering::stored_registry;
 use std::sync::{Arc, Mutex};
-
-#[doc(hidden)]
-pub use crate::compat::aliases::state::*;
 
 /// What a proposer keeps of a request until it is applied: the decoded request, its sender, and where the answer
 /// goes.
@@ -193,7 +188,6 @@ pub struct LeaseChanges {
 
 /// A lease whose expiry or revocation has deleted keys.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct EndedLease {
     pub id: i64,
     /// The revision that has the deletions.
@@ -367,7 +361,7 @@ pub fn cluster_version_entry(version: Version) -> (Vec<u8>, Bytes) {
     (CLUSTER_VERSION.to_vec(), version.to_string().into())
 }
 
-pub(crate) const CLUSTER_ID: &[u8] = b"cluster_id";
+pub const CLUSTER_ID: &[u8] = b"cluster_id";
 const CLUSTER_VERSION: &[u8] = b"cluster_version";
 const MIRROR: &[u8] = b"mirror";
 const DOWNGRADE: &[u8] = b"downgrade";
@@ -475,12 +469,6 @@ impl State {
         self.applied
     }
 
-    /// Returns the index and term of the last applied entry.
-    #[deprecated(note = "use `last_applied`")]
-    pub fn applied(&self) -> (u64, u64) {
-        (self.applied.index.0, self.applied.term.0)
-    }
-
     /// Applies entries as one transaction. Calls `done` after each request with its kind and whether it succeeded, so
     /// the caller can time it. Holds the lessor until the transaction is committed, so a thread that has the lessor
     /// sees keys, leases and users between two batches.
@@ -573,4 +561,29 @@ impl State {
 
 fn decode<M: Message + Default>(what: &'static str, bytes: &Bytes) -> Result<M, FatalError> {
     M::decode(bytes.clone()).map_err(|e| FatalError::Stored { what, why: e.to_string() })
+}
+
+/// A transaction ends with the entry that takes its changes past this much memory. Entry sizes cannot give that bound: a
+/// short entry may delete many keys, or copy a large value.
+const TXN_BYTES: u64 = 16 << 20;
+
+impl State {
+    /// Exempts the entries of later terms from [`State::issue_tokens_after`]. The old Raft log had none of them.
+    pub fn issue_tokens_after_term(&mut self, term: u64) {
+        self.earlier_run_term = term;
+    }
+
+    /// Does what [`State::apply`] does, for the first of `entries`: at least one, and as many as fit a transaction.
+    ///
+    /// # Errors
+    /// As [`State::apply`].
+    pub fn apply_some<A>(
+        &mut self,
+        now_ms: u64,
+        entries: &mut std::vec::IntoIter<CommittedEntry<ProposalContext<A>>>,
+        outcome: &mut BatchOutcome<A>,
+        done: impl FnMut(CommandKind, bool),
+    ) -> Result<(), FatalError> {
+        self.apply_up_to(TXN_BYTES, now_ms, entries, outcome, done)
+    }
 }

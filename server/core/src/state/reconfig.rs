@@ -10,9 +10,6 @@ use super::members::{Members, is_learner};
 use crate::{RpcError, replica::conf::ChangeKind};
 use cairn_proto::{errors, membershippb::Member};
 
-#[doc(hidden)]
-pub use crate::compat::aliases::state_reconfig::*;
-
 /// How long a member must have been connected to count as healthy.
 pub const HEALTHY_MS: u64 = 5_000;
 

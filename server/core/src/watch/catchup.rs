@@ -12,7 +12,6 @@
 
 pub use super::history::{History, HistoryChunk, HistoryError};
 use super::{
-    ext::TOO_MANY_OLD_VALUES,
     hub::{Hub, StreamId, WATCHERS_PER_STEP, Watcher, WatcherKey, WatcherState},
     interest::Interest,
     outbox::{Events, OutboxItem},
@@ -27,9 +26,6 @@ use std::{
     ops::RangeInclusive,
     sync::{Arc, atomic::AtomicUsize},
 };
-
-#[doc(hidden)]
-pub use crate::compat::aliases::watch_catchup::*;
 
 /// The maximum number of revisions in one response (WATCH-24).
 pub const REVISIONS_PER_RESPONSE: usize = 1000;
@@ -545,4 +541,35 @@ fn rest_for(rest: &VecDeque<Arc<EncodedRevision>>, filter: &WatchFilter, compact
         }
     }
     Some(Events::from(events).with_revisions(revisions))
+}
+
+pub(super) const TOO_MANY_OLD_VALUES: &str = "etcdserver: the old values of one revision need more memory than one \
+    response may take: watch fewer keys, leave out prev_kv, or raise --memory-budget-bytes";
+
+impl Hub {
+    /// Limits the old values of one revision, which a watcher with `prev_kv` gets in one response. A new hub has no limit.
+    #[must_use]
+    pub fn with_old_bytes_max(mut self, bytes: usize) -> Hub {
+        self.old_bytes_max = bytes;
+        self
+    }
+
+    /// Follows a plan that could not be read, and ends the watcher that is furthest behind. The others may not need the
+    /// corrupt part, so they get another plan. Without a `reason` the whole stream ends, and its client resumes
+    /// elsewhere.
+    pub fn fail_plan(&mut self, reason: Option<&'static str>) {
+        let watchers = (0..self.watchers.slot_count()).filter_map(|slot| self.watchers.at(slot));
+        let reading = watchers.filter(|(_, watcher)| watcher.state == WatcherState::Reading);
+        let in_open_streams = reading.filter(|(_, watcher)| self.stream(watcher.stream).is_some());
+        let planned =
+            Vec::from_iter(in_open_streams.map(|(key, watcher)| (watcher.next, watcher.stream, key)));
+        for &(next, _, key) in &planned {
+            self.set_state(key, WatcherState::Lagging, next);
+        }
+        let Some(&(_, stream, key)) = planned.iter().min() else { return };
+        match reason {
+            Some(reason) => self.end_watcher(key, reason),
+            None => self.close_stream(stream),
+        }
+    }
 }

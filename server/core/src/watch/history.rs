@@ -9,9 +9,6 @@ use bytes::Bytes;
 use cairn_mvcc::{Event, EventKind, HistoryBudget, KeyRange, OpError, Reader, RevisionEvents};
 use std::sync::Arc;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::watch_history::*;
-
 /// Why the history could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum HistoryError {

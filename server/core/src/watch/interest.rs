@@ -9,9 +9,6 @@ use bytes::Bytes;
 use cairn_mvcc::{KeyRange, RangeEnd};
 use std::{cmp::Ordering, fmt, sync::Arc};
 
-#[doc(hidden)]
-pub use crate::compat::aliases::watch_interest::*;
-
 /// The end of a range: before a key, or open.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum KeyBound {

@@ -9,7 +9,6 @@ use std::{cmp::Reverse, sync::Arc};
 
 /// A watcher that lacks events.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct WatcherLag {
     pub user: Option<Arc<str>>,
     pub address: Option<Arc<str>>,

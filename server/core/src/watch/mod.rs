@@ -29,7 +29,6 @@
 
 pub mod catchup;
 mod counter;
-pub(crate) mod ext;
 pub mod history;
 pub mod hub;
 pub mod interest;
@@ -50,8 +49,6 @@ pub use catchup::{CatchUpPlan, CatchUpResult, CatchUpStep};
 pub use history::{History, HistoryChunk, HistoryError, ReaderHistory};
 pub use hub::{Hub, HubOptions, HubStats, StreamId};
 pub use lag::WatcherLag;
+pub use moving::MovedStream;
 pub use outbox::{Events, Outbox, OutboxItem};
 pub use publish::PendingEvents;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::watch::*;

@@ -32,9 +32,6 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-#[doc(hidden)]
-pub use crate::compat::aliases::watch_outbox::*;
-
 /// The maximum number of responses with events that wait in one stream. A stream with many watchers may have two for
 /// each (WATCH-42).
 pub const RESPONSES_MAX: usize = 128;
@@ -155,16 +152,6 @@ struct OutboxState {
 }
 
 impl Outbox {
-    /// Makes an outbox that belongs to no hub. `pending` counts its events.
-    #[deprecated(note = "a hub makes the outbox of each of its streams")]
-    pub fn new(on_drained: Arc<dyn Fn() + Send + Sync>, pending: Arc<AtomicUsize>) -> Outbox {
-        Outbox::of_stream(
-            StreamId::FIRST,
-            on_drained,
-            Arc::new(OutboxTotals { events: pending, ..OutboxTotals::default() }),
-        )
-    }
-
     pub(super) fn of_stream(
         id: StreamId,
         on_drained: Arc<dyn Fn() + Send + Sync>,

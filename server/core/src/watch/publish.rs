@@ -26,9 +26,6 @@ use std::{
     task::Waker,
 };
 
-#[doc(hidden)]
-pub use crate::compat::aliases::watch_publish::*;
-
 /// The maximum number of pairs of an event and a matching range for one revision.
 pub const HITS_MAX: usize = 10_000;
 /// The maximum number of revisions, and bytes of their pairs, that are announced under one hold of the hub's lock. A

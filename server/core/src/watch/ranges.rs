@@ -18,9 +18,6 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-#[doc(hidden)]
-pub use crate::compat::aliases::watch_ranges::*;
-
 /// The watchers, by watched key or range.
 #[derive(Debug)]
 pub struct WatcherIndex<W> {

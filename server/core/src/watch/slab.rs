@@ -8,9 +8,6 @@
 
 use super::counter::ScanCounter;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::watch_slab::*;
-
 /// A place in a table. The generation distinguishes its entry from later ones in the same place.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct SlabKey {

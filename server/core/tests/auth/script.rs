@@ -715,7 +715,7 @@ fn an_entry_that_replaces_the_end_of_an_earlier_run_gives_its_token() {
         world.run(line);
     }
     world.state.issue_tokens_after(100);
-    cairn_core::internal::StateExt::issue_tokens_after_term(&mut world.state, 0);
+    world.state.issue_tokens_after_term(0);
     assert_eq!(world.run("login root a"), "token Some(\"a.4\")");
     assert_eq!(world.run("token a.4"), "root");
 }

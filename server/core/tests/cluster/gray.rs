@@ -6,7 +6,8 @@
 //! Never     ends a fault to let a test pass.
 
 use super::*;
-use cairn_core::internal::{self, Health, HostStatus, ReplicaExt as _};
+use cairn_core;
+use cairn_core::replica::{Health, HostStatus};
 use cairn_engine::random::draw;
 use raft::eraftpb::MessageType;
 use std::collections::BTreeSet;
@@ -97,7 +98,7 @@ impl TimedCluster {
         self.cluster.members[&id].replica.health()
     }
 
-    fn input(&mut self, id: u64, input: internal::Input<&'static str, u32>) {
+    fn input(&mut self, id: u64, input: cairn_core::Input<&'static str, u32>) {
         let now_ms = self.cluster.now_ms;
         let member = self.cluster.member(id);
         member.replica.handle_and_settle(now_ms, input, &mut member.effects);
@@ -108,7 +109,7 @@ impl TimedCluster {
     }
 
     fn report_leader_gone(&mut self, id: u64) {
-        self.input(id, internal::Input::PeerGone { peer: 1, round_trip_ms: 0 });
+        self.input(id, cairn_core::Input::PeerGone { peer: 1, round_trip_ms: 0 });
     }
 
     /// Runs with 20 writes a second at the leader. Returns how many entries were committed.
@@ -144,7 +145,7 @@ impl TimedCluster {
             awaits_checkpoint,
             tick_ms: self.reported_tick_ms,
         };
-        self.input(id, internal::Input::HostStatus(status));
+        self.input(id, cairn_core::Input::HostStatus(status));
         if (now_ms + 3 * id * STEP_MS).is_multiple_of(TICK_MS) {
             self.cluster.step(id, Input::Tick);
         }
@@ -450,7 +451,7 @@ fn a_leader_whose_links_are_blocked_hands_over_after_two_election_timeouts() {
         timed.loses_entries = Some(1);
         timed.run(1_500);
         for &peer in blocked_peers {
-            timed.input(1, internal::Input::LinkBlocked { peer });
+            timed.input(1, cairn_core::Input::LinkBlocked { peer });
         }
         assert_eq!((timed.run(300), timed.leader()), (0, Some(1)));
         assert_eq!(timed.run(800) > 0, hands_over, "with {blocked_peers:?} blocked");
@@ -481,7 +482,7 @@ fn a_voter_whose_log_is_longer_than_the_successors_wins_without_an_election_time
         timed.loses_entries = Some(1);
         timed.cluster.cut.clear();
         timed.run(1_400);
-        timed.input(ahead, internal::Input::LinkBlocked { peer: 1 });
+        timed.input(ahead, cairn_core::Input::LinkBlocked { peer: 1 });
         [2, 3].into_iter().for_each(|peer| timed.cluster.step(1, Input::Unreachable { peer }));
         let term = timed.term();
         assert!(timed.run(1_000) > 0, "member {behind} is behind");
@@ -574,10 +575,10 @@ fn the_leader_of_an_idle_cluster_leaves_if_its_apply_waits_for_a_checkpoint() {
 fn a_leader_that_a_quorum_cannot_send_writes_to_leaves() {
     let mut timed = TimedCluster::new(&[0; 3]);
     timed.run(2_000);
-    timed.input(2, internal::Input::LinkBlocked { peer: 1 });
+    timed.input(2, cairn_core::Input::LinkBlocked { peer: 1 });
     timed.run(1_000);
     assert_eq!((timed.leader(), timed.health(2)), (Some(1), Health::EntriesMissing));
-    timed.input(3, internal::Input::LinkBlocked { peer: 1 });
+    timed.input(3, cairn_core::Input::LinkBlocked { peer: 1 });
     timed.run(700);
     assert!(timed.leader().is_some_and(|leader| leader != 1));
     assert_eq!([2, 3].map(|id| timed.health(id)), [Health::Healthy; 2]);
@@ -589,10 +590,10 @@ fn a_leader_that_was_silent_on_all_connections_is_no_sign_of_a_wrong_mtu() {
     timed.run(2_000);
     timed.cluster.cut = vec![(1, 2)];
     timed.run(800);
-    timed.input(2, internal::Input::LinkBlocked { peer: 1 });
+    timed.input(2, cairn_core::Input::LinkBlocked { peer: 1 });
     timed.cluster.cut.clear();
     timed.run(300);
-    timed.input(2, internal::Input::LinkBlocked { peer: 1 });
+    timed.input(2, cairn_core::Input::LinkBlocked { peer: 1 });
     assert_eq!(timed.health(2), Health::Healthy);
 }
 

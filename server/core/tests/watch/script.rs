@@ -6,9 +6,9 @@
 //! Never     looks inside the hub.
 
 use bytes::Bytes;
-use cairn_core::internal::MovedStream;
 use cairn_core::watch::{
-    CatchUpStep, History, HistoryChunk, HistoryError, Hub, HubOptions, Outbox, OutboxItem, StreamId,
+    CatchUpStep, History, HistoryChunk, HistoryError, Hub, HubOptions, MovedStream, Outbox, OutboxItem,
+    StreamId,
 };
 use cairn_mvcc::{Event, EventKind, KeyRange, Revision, RevisionEvents};
 use cairn_proto::{

@@ -25,7 +25,8 @@ pub use file::LogFile;
 pub use line::timestamp;
 pub use serde_json::Value;
 pub use sink::first_write_error;
-pub use subscriber::{LINE_HOOK, json};
+pub use sink::lost_log_lines;
+pub use subscriber::json;
 pub use text::{key, sent};
 pub use throttle::LogThrottle;
 
@@ -44,9 +45,6 @@ use std::{
     },
     time::SystemTime,
 };
-
-#[doc(hidden)]
-pub use crate::compat::aliases::log::*;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum LogLevel {
@@ -228,13 +226,9 @@ impl Log {
     fn queues(&self) -> impl Iterator<Item = &LineQueue> {
         self.shared.outputs.iter().filter_map(|output| output.queue.as_ref())
     }
-}
-
-pub(crate) mod ending {
-    use super::{LineQueue, Log};
 
     /// Gives each slow output a second for its last lines, before the process ends.
-    pub fn flush_log(log: &Log) {
-        log.queues().for_each(LineQueue::flush);
+    pub fn flush(&self) {
+        self.queues().for_each(LineQueue::flush);
     }
 }

@@ -24,10 +24,6 @@ use tracing::{
 
 static SUBSCRIBER: OnceLock<Arc<LogSubscriber>> = OnceLock::new();
 
-/// Sees each line before the logger, and returns whether it has taken the line. Only released programs need one.
-pub static LINE_HOOK: OnceLock<LineHook> = OnceLock::new();
-type LineHook = fn(&Metadata<'_>, LogLevel, &str, &[Field<'static>]) -> bool;
-
 impl Log {
     /// Makes this log the target of the `tracing` events of Cairn's crates, in the whole process. If the program has
     /// set its own subscriber, that subscriber keeps the events.
@@ -101,9 +97,6 @@ impl Subscriber for LogSubscriber {
         let Some(level) = line_level(site) else { return };
         let mut line = EventFields::default();
         event.record(&mut line);
-        if LINE_HOOK.get().is_some_and(|hook| hook(site, level, &line.message, &line.fields)) {
-            return;
-        }
         let caller = (site.file().unwrap_or_default(), site.line().unwrap_or_default());
         self.log().write_line(level, caller, &line.message, &line.fields);
     }

@@ -17,9 +17,6 @@ use tokio::{
     net::{TcpStream, UnixStream},
 };
 
-#[doc(hidden)]
-pub use crate::compat::aliases::net_stream::*;
-
 pub enum RawSocket {
     Tcp(TcpStream),
     Unix(UnixStream),

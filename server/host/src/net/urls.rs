@@ -11,9 +11,6 @@ use cairn_core::urls::{UrlError, UrlParts, split_port, split_url};
 pub use cairn_core::urls::{printed, validate_url};
 use std::{fmt, net::IpAddr, path::PathBuf, str::FromStr};
 
-#[doc(hidden)]
-pub use crate::compat::aliases::net_urls::*;
-
 /// The host name that also stands for the other end of a Unix socket.
 const LOCALHOST: &str = "localhost";
 
@@ -77,7 +74,6 @@ pub struct PeerUrl<'a> {
 
 /// Why a string is not a valid URL for its purpose.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum UrlParseError {
     #[error(transparent)]
     Malformed(#[from] UrlError),

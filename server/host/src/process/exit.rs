@@ -7,9 +7,6 @@
 use crate::process::signals::StopSignal;
 use cairn_engine::io::SIGBUS_EXIT_CODE;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::process_exit::*;
-
 /// Why the process ended without a signal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]

@@ -13,3 +13,8 @@ pub(crate) mod recovery_request;
 pub mod rlimits;
 pub mod signals;
 pub mod systemd;
+
+pub use recovery_request::{
+    OLD_STORE_PREFIX, RecoveryDir, RecoveryReply, RecoveryRequest, SKIPPED_REVISIONS, StoreState,
+    Successions, SurveyedMember, free_old_store_path,
+};

@@ -9,7 +9,7 @@
 //! Never     adapts to a refusal: the code that meets it does.
 
 use cairn_engine::io::Fallback;
-use cairn_insight::{MissingProtection, message};
+use cairn_insight::MissingProtection;
 use cairn_syntax::escape_bytes;
 use parking_lot::{Mutex, MutexGuard};
 use std::{
@@ -69,11 +69,6 @@ impl Protection {
         consequence: "the log has lost lines since the start",
         remedy: "Check the targets of --log-outputs, and the free space of their disks.",
     };
-}
-
-pub(crate) mod of_pods {
-    use super::Protection;
-
     pub const STATEFUL_SET_ACCESS: Protection = Protection {
         name: "statefulset",
         consequence: "the member cannot read the replica count of its StatefulSet, so a scale-down can cost the quorum",
@@ -119,12 +114,10 @@ pub fn withdraw(protection: Protection) {
 }
 
 pub fn list() -> Vec<MissingProtection> {
-    let describe = |(protection, cause): (&Protection, &String)| {
-        message!(MissingProtection {
-            name: protection.name.into(),
-            cause: format!("{} ({})", protection.consequence, escape_bytes(cause.as_bytes())),
-            remedy: protection.remedy.into(),
-        })
+    let describe = |(protection, cause): (&Protection, &String)| MissingProtection {
+        name: protection.name.into(),
+        cause: format!("{} ({})", protection.consequence, escape_bytes(cause.as_bytes())),
+        remedy: protection.remedy.into(),
     };
     missing().causes.iter().map(describe).collect()
 }

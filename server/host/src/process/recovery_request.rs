@@ -10,7 +10,7 @@
 //!           2. the old store is renamed before the new one, so an interruption between the two can be completed.
 //! Never     decides whether a recovery is safe, or removes a store that has served.
 
-use cairn_engine::internal::{ReplaceOptions, replace_file};
+use cairn_engine::io::{ReplaceOptions, replace_file};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{
     fs::{self, DirBuilder, File, TryLockError},

@@ -24,9 +24,6 @@ use std::{
 };
 use tokio::sync::oneshot;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::process_signals::*;
-
 /// A signal that requested a graceful shutdown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StopSignal(i32);
@@ -96,32 +93,28 @@ pub fn install() -> io::Result<oneshot::Receiver<StopSignal>> {
     Ok(receiver)
 }
 
-pub(crate) mod restart {
-    use super::{AtomicBool, RECEIVED, SIGINT, SIGTERM, STARTING, SeqCst, StopSignal, install, io, oneshot};
+const VARIABLE: &str = "CAIRN_PENDING_SIGNAL";
+static OUTLIVES_REEXEC: AtomicBool = AtomicBool::new(false);
 
-    const VARIABLE: &str = "CAIRN_PENDING_SIGNAL";
-    static OUTLIVES_REEXEC: AtomicBool = AtomicBool::new(false);
-
-    /// Like [`install`], for a process that must still act on its signal after it has re-executed itself.
-    pub fn install_across_reexec() -> io::Result<oneshot::Receiver<StopSignal>> {
-        OUTLIVES_REEXEC.store(true, SeqCst);
-        let signalled = install()?;
-        let pending = std::env::var(VARIABLE).ok().and_then(|number| number.parse().ok());
-        if let Some(signal @ (SIGTERM | SIGINT)) = pending {
-            signal_hook::low_level::raise(signal)?;
-        }
-        Ok(signalled)
+/// Like [`install`], for a process that must still act on its signal after it has re-executed itself.
+pub fn install_across_reexec() -> io::Result<oneshot::Receiver<StopSignal>> {
+    OUTLIVES_REEXEC.store(true, SeqCst);
+    let signalled = install()?;
+    let pending = std::env::var(VARIABLE).ok().and_then(|number| number.parse().ok());
+    if let Some(signal @ (SIGTERM | SIGINT)) = pending {
+        signal_hook::low_level::raise(signal)?;
     }
+    Ok(signalled)
+}
 
-    /// Call this before the process re-executes itself, which would lose a signal. It ends the process if a signal has
-    /// arrived, or arrives later. After [`install_across_reexec`], it returns the variable that passes the signal on.
-    pub fn end_if_signalled() -> Option<(&'static str, String)> {
-        STARTING.store(true, SeqCst);
-        match RECEIVED.load(SeqCst) {
-            0 => None,
-            signal if OUTLIVES_REEXEC.load(SeqCst) => Some((VARIABLE, signal.to_string())),
-            signal => StopSignal(signal as i32).end_process(),
-        }
+/// Call this before the process re-executes itself, which would lose a signal. It ends the process if a signal has
+/// arrived, or arrives later. After [`install_across_reexec`], it returns the variable that passes the signal on.
+pub fn end_if_signalled() -> Option<(&'static str, String)> {
+    STARTING.store(true, SeqCst);
+    match RECEIVED.load(SeqCst) {
+        0 => None,
+        signal if OUTLIVES_REEXEC.load(SeqCst) => Some((VARIABLE, signal.to_string())),
+        signal => StopSignal(signal as i32).end_process(),
     }
 }
 

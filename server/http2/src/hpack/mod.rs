@@ -13,8 +13,5 @@ pub use decode::{HeaderFields, HpackDecoder};
 pub(crate) use encode::HpackEncoder;
 pub use encode::{HeaderBlock, literal};
 
-#[doc(hidden)]
-pub use crate::compat::aliases::hpack::*;
-
 /// The size of a dynamic table unless settings say otherwise.
 const TABLE_BYTES: usize = 4096;

@@ -12,7 +12,7 @@ use crate::{
     stages::{self, RequestStage},
     state::{ClusterState, Lifecycle, ThreadQueues},
 };
-use cairn_core::{RETRY_ELSEWHERE, RpcError, internal::Input};
+use cairn_core::{RETRY_ELSEWHERE, RpcError, replica::Input};
 use cairn_proto::errors;
 use std::{
     sync::{Arc, atomic::Ordering},

@@ -26,10 +26,8 @@ use cairn_core::{
     command::CommandKind,
     convert,
     ids::RequestIds,
-    internal::{ABORT_UNSUPPORTED, is_part_of_abort},
-    internal::{Health, Input},
-    registry::{MEMBER_TOO_OLD, RegistryChange},
-    replica::{Proposal, conf::ConfChange, log::EntryKind},
+    registry::{ABORT_UNSUPPORTED, MEMBER_TOO_OLD, RegistryChange, is_part_of_abort},
+    replica::{Health, Input, Proposal, conf::ConfChange, log::EntryKind},
     state::{ApplyResult, ProposalContext},
 };
 use cairn_mvcc::Reader;

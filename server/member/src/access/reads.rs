@@ -20,8 +20,8 @@ use crate::{
     types::MemberClock,
 };
 use cairn_core::{RpcError, admission::ClientId, convert, etcd::SaveError, repair, state::FatalError};
-use cairn_engine::{Error as EngineError, internal::rechecking, io};
-use cairn_host::internal::run_blocking;
+use cairn_engine::{Error as EngineError, io, rechecking};
+use cairn_host::run_blocking;
 use cairn_mvcc::{
     HashDone, Op, OpDone, OpError, Pairs, RangeEnd, RangeOp, RangeParts, Reader, SortTarget, TxnDone, TxnOp,
 };
@@ -333,7 +333,7 @@ impl TxnRangeReader<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Member, config::MemberConfig};
+    use crate::{Member, MemberOptions};
     use cairn_mvcc::{Compare, CompareResult, CompareTarget, KeyRange, SortOrder};
 
     struct Quiet;
@@ -374,7 +374,7 @@ mod tests {
     #[tokio::test]
     async fn what_is_read_on_the_spot_looks_at_as_little_however_many_keys_there_are() {
         let dir = tempfile::tempdir().expect("a directory");
-        let config = MemberConfig::new(dir.path().to_path_buf(), 7);
+        let config = MemberOptions::new(dir.path().to_path_buf(), 7);
         let member = Member::start(config, Arc::new(Quiet)).await.expect("it starts");
         let (mut keys, mut costs) = (0, Vec::new());
         for size in [300, 3000] {

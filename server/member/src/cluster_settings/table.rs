@@ -15,7 +15,7 @@ use cairn_core::{
     AutoCompaction,
     registry::{QUOTA_SETTING, Registry},
 };
-use cairn_insight::internal::NAME_SETTING;
+use cairn_insight::NAME_SETTING;
 use std::path::PathBuf;
 
 const VALUE_BYTES_MAX: usize = 4 << 10;

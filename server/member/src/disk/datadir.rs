@@ -11,8 +11,8 @@
 use super::copies::CopyDetector;
 use crate::{options::MemberOptions, start_error::StartError};
 use cairn_core::{
+    boot::BootError,
     data_dir_owner::{self, UNFINISHED_COMMAND, UNFINISHED_DIR, UNFINISHED_LOG},
-    internal::BootError,
     repair::store_file,
 };
 use cairn_engine::io::{FileLock, OpenHow, Vfs};

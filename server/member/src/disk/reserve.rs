@@ -13,8 +13,7 @@
 use super::datadir::DataDir;
 use cairn_engine::{
     Error,
-    internal::is_out_of_descriptors,
-    io::{FileSystemKind, OpenHow, StdVfs, VFile, Vfs},
+    io::{FileSystemKind, OpenHow, StdVfs, VFile, Vfs, is_out_of_descriptors},
 };
 use parking_lot::Mutex;
 use std::{

@@ -8,7 +8,7 @@
 
 use super::files::SNAPSHOT_FILE;
 use cairn_core::repair::store_file;
-use cairn_engine::{Error, internal::parent_of};
+use cairn_engine::{Error, io::parent_of};
 use std::{
     collections::BTreeSet,
     fs, io,

@@ -9,7 +9,7 @@
 use crate::{
     peer_client::hashes::other_members, shared::SharedState, state::Route, transport::forwarding::Upstream,
 };
-use cairn_core::{MemberId, internal::Health};
+use cairn_core::{MemberId, replica::Health};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use std::{
     pin::pin,

@@ -14,11 +14,6 @@ mod parts;
 mod registry;
 
 pub use forwarding::Forwarder;
-pub use health::{
-    depends_on_callbacks, has_stopped_committing, member_health, redirect_if_unhealthy, renew_or_redirect,
-    subscribe_health,
-};
-pub use registry::{current_settings, dialer_of, last_entry, leader_id, note_other_cluster};
 
 use crate::types::ErasureError;
 use crate::{
@@ -35,7 +30,7 @@ use crate::{
     types::ClientContext,
 };
 use cairn_core::{MemberId, RpcError, boot::draw, data_dir_owner, repair};
-use cairn_engine::{InstallId, failpoints::failpoint, internal::without_advice};
+use cairn_engine::{InstallId, failpoints::failpoint, without_advice};
 use cairn_host::process::failpoints::pass;
 use cairn_insight::EraseResponse;
 use parts::MemberParts;
@@ -59,90 +54,6 @@ pub struct Member {
     pub(crate) client: ClientContext,
 }
 
-/// Opens or creates the data directory, and returns when the member runs. It then talks to its peers, and may not have
-/// a leader yet.
-///
-/// # Errors
-/// One line that says what, where, and what to do; nothing was overwritten.
-pub async fn open_member(
-    mut options: MemberOptions,
-    observer: Arc<dyn Observer>,
-) -> Result<Member, StartError> {
-    if options.flags.skips_syncs {
-        options.boot.options.vfs = Arc::new(UnsyncedVfs(options.boot.options.vfs.clone()));
-    }
-    options.boot.options.vfs = Arc::new(slow::TimedVfs::new(options.boot.options.vfs.clone()));
-    let task = tokio::task::spawn_blocking(move || open::open(options));
-    let opened = match task.await {
-        Ok(opened) => opened?,
-        Err(panicked) => std::panic::resume_unwind(panicked.into_panic()),
-    };
-    let startup_check = StartupCheck::new(&opened);
-    if let Some(startup_check) = startup_check {
-        startup_check.check().await?;
-    }
-    let parts = Arc::new(MemberParts::start(opened, observer)?);
-    let marker = ReplacementMarker::new(&parts.shared.options, &parts.shared.disk.dir);
-    if marker.exists() {
-        tokio::spawn(damage::clear_old_alarm(parts.shared.clone(), marker));
-    }
-    tokio::spawn(damage::monitor(&parts.shared, &parts.membership));
-    Ok(Member { parts, client: ClientContext::default() })
-}
-
-/// Returns when the member is ready to serve: it has a leader, has applied its Raft log and has published its name
-/// (CL-13).
-///
-/// # Errors
-/// If the member ended meanwhile.
-pub async fn publish_member(member: &Member) -> Result<(), StartError> {
-    let ended = async |reason: EndReason| {
-        member.join().await;
-        StartError::Ended(match reason {
-            EndReason::Failed(reason) => reason,
-            reason => return StartError::Again(reason),
-        })
-    };
-    let mut led = member.shared().life.led.subscribe();
-    tokio::select! {
-        // The sender lives as long as the member.
-        _ = led.wait_for(|led| *led) => {}
-        reason = member.shared().life.wait_ended() => return Err(ended(reason).await),
-    }
-    pass!("beforePublishing");
-    while let Err(error) = member.publish().await {
-        if let Some(reason) = member.shared().life.ended.get() {
-            return Err(ended(reason.clone()).await);
-        }
-        log_failed_publication(member.shared(), error);
-        // A follower without room cannot catch up. It still has its reads and its status to offer.
-        if member.shared().disk.space.is_short() && member.parts.membership.is_published() {
-            warn!("the disk is full: this member serves what it has");
-            member.shared().journal.catch_up();
-            begin_serving(member);
-            return Ok(());
-        }
-    }
-    member.shared().journal.catch_up();
-    if member.shared().options.boot.force_new_cluster {
-        // Otherwise the next start would talk to the old members until it has replayed their removal.
-        let (sender, durable) = oneshot::channel();
-        member.shared().queues.checkpointer.extend([CheckpointMessage::DurableCheckpoint(sender)]);
-        if durable.await.is_err() {
-            warn!("failed to make a checkpoint of the new cluster; keep the old members stopped");
-        }
-    }
-    begin_serving(member);
-    info!(
-        "local-member-id" = %member.shared().member_id,
-        name = member.shared().options.name,
-        "client-urls" = member.shared().options.advertise_client.join(","),
-        "cluster-id" = %member.shared().cluster_id,
-        "published local member to cluster through raft"
-    );
-    Ok(())
-}
-
 /// The positions show where the write is stuck: before this member's WAL, before the commit, or before the apply.
 fn log_failed_publication(shared: &SharedState, error: RpcError) {
     let raft = &shared.raft;
@@ -157,17 +68,108 @@ fn log_failed_publication(shared: &SharedState, error: RpcError) {
     );
 }
 
-fn begin_serving(member: &Member) {
-    member.shared().life.is_published.store(true, Ordering::Release);
-    tokio::spawn(crate::forwarding::monitor::run(member.shared()));
-}
-
-/// Removes every trace of compacted values from the files of a running member.
-pub async fn erase_member(member: &Member) -> Result<EraseResponse, ErasureError> {
-    member.parts.maintenance.erase().await
-}
-
 impl Member {
+    /// Opens the member, and returns when it is ready to serve.
+    ///
+    /// # Errors
+    /// As [`Member::open`] and [`Member::publish_itself`].
+    pub async fn start(options: MemberOptions, observer: Arc<dyn Observer>) -> Result<Member, StartError> {
+        let member = Member::open(options, observer).await?;
+        member.publish_itself().await?;
+        Ok(member)
+    }
+
+    /// Opens or creates the data directory, and returns when the member runs. It then talks to its peers, and may not have
+    /// a leader yet.
+    ///
+    /// # Errors
+    /// One line that says what, where, and what to do; nothing was overwritten.
+    pub async fn open(mut options: MemberOptions, observer: Arc<dyn Observer>) -> Result<Member, StartError> {
+        if options.flags.skips_syncs {
+            options.boot.options.vfs = Arc::new(UnsyncedVfs(options.boot.options.vfs.clone()));
+        }
+        options.boot.options.vfs = Arc::new(slow::TimedVfs::new(options.boot.options.vfs.clone()));
+        let task = tokio::task::spawn_blocking(move || open::open(options));
+        let opened = match task.await {
+            Ok(opened) => opened?,
+            Err(panicked) => std::panic::resume_unwind(panicked.into_panic()),
+        };
+        let startup_check = StartupCheck::new(&opened);
+        if let Some(startup_check) = startup_check {
+            startup_check.check().await?;
+        }
+        let parts = Arc::new(MemberParts::start(opened, observer)?);
+        let marker = ReplacementMarker::new(&parts.shared.options, &parts.shared.disk.dir);
+        if marker.exists() {
+            tokio::spawn(damage::clear_old_alarm(parts.shared.clone(), marker));
+        }
+        tokio::spawn(damage::monitor(&parts.shared, &parts.membership));
+        Ok(Member { parts, client: ClientContext::default() })
+    }
+
+    /// Returns when the member is ready to serve: it has a leader, has applied its Raft log and has published its name
+    /// (CL-13).
+    ///
+    /// # Errors
+    /// If the member ended meanwhile.
+    pub async fn publish_itself(&self) -> Result<(), StartError> {
+        let ended = async |reason: EndReason| {
+            self.join().await;
+            StartError::Ended(match reason {
+                EndReason::Failed(reason) => reason,
+                reason => return StartError::Again(reason),
+            })
+        };
+        let mut led = self.shared().life.led.subscribe();
+        tokio::select! {
+            // The sender lives as long as the member.
+            _ = led.wait_for(|led| *led) => {}
+            reason = self.shared().life.wait_ended() => return Err(ended(reason).await),
+        }
+        pass!("beforePublishing");
+        while let Err(error) = self.publish().await {
+            if let Some(reason) = self.shared().life.ended.get() {
+                return Err(ended(reason.clone()).await);
+            }
+            log_failed_publication(self.shared(), error);
+            // A follower without room cannot catch up. It still has its reads and its status to offer.
+            if self.shared().disk.space.is_short() && self.parts.membership.is_published() {
+                warn!("the disk is full: this member serves what it has");
+                self.shared().journal.catch_up();
+                self.begin_serving();
+                return Ok(());
+            }
+        }
+        self.shared().journal.catch_up();
+        if self.shared().options.boot.force_new_cluster {
+            // Otherwise the next start would talk to the old members until it has replayed their removal.
+            let (sender, durable) = oneshot::channel();
+            self.shared().queues.checkpointer.extend([CheckpointMessage::DurableCheckpoint(sender)]);
+            if durable.await.is_err() {
+                warn!("failed to make a checkpoint of the new cluster; keep the old members stopped");
+            }
+        }
+        self.begin_serving();
+        info!(
+            "local-member-id" = %self.shared().member_id,
+            name = self.shared().options.name,
+            "client-urls" = self.shared().options.advertise_client.join(","),
+            "cluster-id" = %self.shared().cluster_id,
+            "published local member to cluster through raft"
+        );
+        Ok(())
+    }
+
+    /// Removes every trace of compacted values from the files of a running member.
+    pub async fn erase(&self) -> Result<EraseResponse, ErasureError> {
+        self.parts.maintenance.erase().await
+    }
+
+    fn begin_serving(&self) {
+        self.shared().life.is_published.store(true, Ordering::Release);
+        tokio::spawn(crate::forwarding::monitor::run(self.shared()));
+    }
+
     /// Replaces the store by the snapshot that was received, after [`EndReason::Replaced`]. This member has ended. A
     /// member that is opened now begins where the snapshot ends.
     ///

@@ -41,18 +41,16 @@ use crate::{
     threads::{self, catchup::CatchUpParts, guard::spawn, log::LogParts, replica::ReplicaParts},
     types::MemberClock,
 };
-use cairn_core::internal::HubExt as _;
 use cairn_core::{
-    boot::{BootedMember, draw},
+    boot::{BootError, BootedMember, draw},
     history::History,
     ids::RequestIds,
-    internal::{BootError, Input},
-    replica::Replica,
+    replica::{Input, Replica},
     state::State,
     timeline::Timeline,
     watch::{Hub, HubOptions},
 };
-use cairn_engine::internal::{WalExt as _, without_advice};
+use cairn_engine::without_advice;
 use cairn_scheduler::stage::StagePool;
 use std::{
     io,

@@ -29,35 +29,35 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// Returns the values of the cluster settings that are in effect on a member. They change before
-/// [`Member::watch_registry`] wakes.
-pub fn current_settings(member: &Member) -> Arc<SettingValues> {
-    member.shared().cluster.settings.current()
-}
-
-/// Returns 0 while the member knows no leader.
-pub fn leader_id(member: &Member) -> u64 {
-    member.shared().raft.leader.load(Ordering::Relaxed)
-}
-
-/// Returns the term and the index of the last entry in the member's Raft log.
-pub fn last_entry(member: &Member) -> (u64, u64) {
-    let wal = &member.shared().disk.wal;
-    let index = wal.last_index();
-    (wal.term(index).unwrap_or_default(), index)
-}
-
-/// Returns the dialer with which a member calls its peers.
-pub fn dialer_of(member: &Member) -> &PeerDialer {
-    &member.shared().options.reach
-}
-
-/// Makes the diagnosis report that a member of another cluster has this peer URL.
-pub fn note_other_cluster(member: &Member, peer_url: &str) {
-    member.shared().peers.other_clusters.note(peer_url.to_owned(), Instant::now());
-}
-
 impl Member {
+    /// Returns the values of the cluster settings that are in effect on a member. They change before
+    /// [`Member::watch_registry`] wakes.
+    pub fn settings(&self) -> Arc<SettingValues> {
+        self.shared().cluster.settings.current()
+    }
+
+    /// Returns the dialer with which a member calls its peers.
+    pub fn dialer(&self) -> &PeerDialer {
+        &self.shared().options.reach
+    }
+
+    /// Returns 0 while the member knows no leader.
+    pub fn leader_id(&self) -> u64 {
+        self.shared().raft.leader.load(Ordering::Relaxed)
+    }
+
+    /// Returns the term and the index of the last entry in the member's Raft log.
+    pub fn last_entry(&self) -> (u64, u64) {
+        let wal = &self.shared().disk.wal;
+        let index = wal.last_index();
+        (wal.term(index).unwrap_or_default(), index)
+    }
+
+    /// Makes the diagnosis report that a member of another cluster has this peer URL.
+    pub fn note_other_cluster(&self, peer_url: &str) {
+        self.shared().peers.other_clusters.note(peer_url.to_owned(), Instant::now());
+    }
+
     /// Returns the registry as it is applied here.
     pub fn registry(&self) -> Arc<Registry> {
         self.shared().cluster.registry()

@@ -18,8 +18,8 @@ use crate::{
     transport::snapshot::intake::ReceivedStore,
 };
 use cairn_core::{Command, LogIndex, RpcError, admission::ClientId};
-use cairn_engine::{Error, internal::without_advice};
-use cairn_host::internal::run_blocking;
+use cairn_engine::{Error, without_advice};
+use cairn_host::run_blocking;
 use cairn_proto::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
 use std::{
     sync::{Arc, atomic::Ordering},

@@ -5,7 +5,7 @@
 //! Never     starts an election: the rest of the wait is as random as ever.
 
 use crate::shared::SharedState;
-use cairn_core::internal::Input;
+use cairn_core::replica::Input;
 use std::time::Duration;
 use tracing::info;
 

@@ -5,9 +5,9 @@
 //! Holds     all of it works without a running member, as a join needs.
 //! Never     serves a request: `peers` does.
 
-pub(crate) mod disk_space;
-pub(crate) mod hashes;
-pub(crate) mod members;
-pub(crate) mod progress;
-pub(crate) mod slices;
-pub(crate) mod versions;
+pub mod disk_space;
+pub mod hashes;
+pub mod members;
+pub mod progress;
+pub mod slices;
+pub mod versions;

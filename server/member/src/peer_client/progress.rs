@@ -14,7 +14,7 @@ use crate::transport::{
 };
 use ::http::Method;
 use bytes::Bytes;
-use cairn_core::internal::Health;
+use cairn_core::replica::Health;
 use std::time::Duration;
 
 /// The path of the request.

@@ -37,7 +37,7 @@ use cairn_host::net::{
     dormant::Dormant,
     transport::{body::ResponseBody, buckets, connection::ConnectionState, upload::IncomingBody},
 };
-use cairn_insight::internal::CLUSTER_MISMATCH;
+use cairn_insight::CLUSTER_MISMATCH;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body::Body;
 use hyper::upgrade::OnUpgrade;

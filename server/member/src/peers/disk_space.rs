@@ -8,10 +8,6 @@ use crate::{handle::Member, peer_client::disk_space::FULL, transport::http::repl
 use cairn_host::net::transport::body::ResponseBody;
 use http::{Response, StatusCode};
 
-#[doc(hidden)]
-pub use crate::compat::aliases::peers_disk_space::*;
-pub use crate::peer_client::disk_space::{DISK_SPACE, peers_with_space};
-
 pub fn serve(member: &Member) -> Response<ResponseBody> {
     reply(StatusCode::OK, if member.shortage().borrow().is_some() { FULL } else { "room\n" })
 }

@@ -25,7 +25,7 @@ use crate::{
     types::{Caller, ClientContext},
 };
 use bytes::Bytes;
-use cairn_core::internal::Health;
+use cairn_core::replica::Health;
 use cairn_host::net::transport::{body::ResponseBody, upload::IncomingBody};
 use cairn_proto::errors;
 use http::{HeaderMap, Request, Response, StatusCode};

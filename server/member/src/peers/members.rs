@@ -6,6 +6,7 @@
 //! Never     decides about a membership.
 
 use super::{callers::CallerKind, slices};
+use crate::peer_client::members::{CLUSTER_ID, records};
 use crate::{
     handle::Member,
     peer_client::{
@@ -23,12 +24,6 @@ use cairn_proto::errors;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Limited};
 use serde_json::{Value, json};
-
-#[doc(hidden)]
-pub use crate::compat::aliases::peers_members::*;
-pub use crate::peer_client::members::{
-    CLUSTER_ID, MEMBERS, fetch_members, parse, records, request_promotion,
-};
 
 /// Returns whether this module serves `path`. The path of the records itself is served elsewhere.
 pub fn is_ours(path: &str) -> bool {

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The peer port: serves the requests of other members.
 //!
-//! Owns      the routes of that port, and the public names of the peer protocol.
+//! Owns      the routes of that port.
 //! Holds     a caller is admitted before its request is served.
 //! Never     is used by another layer: they call peers through `transport` and `peer_client`.
 
@@ -25,62 +25,7 @@ use crate::{
 use ::http::{Request, Response, StatusCode};
 use cairn_host::net::transport::{body::ResponseBody, upload::IncomingBody};
 
-#[doc(hidden)]
-pub use crate::compat::aliases::peers::*;
-pub use crate::{
-    state::peers::Peers,
-    transport::{
-        handshake::REMOVED,
-        headers::PeerIdentity,
-        timeouts::{PeerTimeouts, REQUEST_ROUND_TRIPS},
-    },
-    types::PeerStats,
-};
-
-/// Opens connections to peers.
-pub mod dialer {
-    #[doc(hidden)]
-    pub use crate::compat::aliases::peers_dialer::*;
-    pub use crate::transport::dialer::{ConnectError, PeerDialer, PeerSocket, PeerStream, TlsFailure};
-}
-
-/// Asks peers for the hashes of their stores.
-pub mod hashes {
-    #[doc(hidden)]
-    pub use crate::compat::aliases::peers_hashes::*;
-    pub use crate::peer_client::hashes::{HashKind, HashQuery, PeerAddress, other_members};
-}
-
-/// Plain HTTP between peers.
-pub mod http {
-    #[doc(hidden)]
-    pub use crate::compat::aliases::peers_http::*;
-    pub use crate::transport::http::{PeerResponse, reply, request_peer};
-}
-
-/// Receives a peer's store in place of a corrupt one.
-pub mod repair {
-    #[doc(hidden)]
-    pub use crate::compat::aliases::peers_repair::*;
-    pub use crate::replication::repair::StoreReceiver;
-}
-
-/// Asks peers for their versions.
-pub mod versions {
-    #[doc(hidden)]
-    pub use crate::compat::aliases::peers_versions::*;
-    pub use crate::peer_client::versions::{PeerVersions, VERSION, fetch_all_versions, fetch_versions};
-}
-
-/// The frames and messages of the peer protocol.
-pub mod wire {
-    #[doc(hidden)]
-    pub use crate::compat::aliases::peers_wire::*;
-    pub use crate::transport::wire::{
-        FrameError, FrameReader, Hello, MESSAGES_MAX, MessageBatch, PROTOCOLS, RESEND, SNAPSHOT,
-        SnapshotPosition, TALK, Welcome, body, frame, raw_frame,
-    };
-}
+pub use forwarded::accept_forwarded_call;
 
 /// Returns whether this module serves `path` of the peer port.
 pub fn is_ours(path: &str) -> bool {

@@ -17,7 +17,7 @@ use crate::{
         wire::FrameReader,
     },
 };
-use cairn_core::internal::Health;
+use cairn_core::replica::Health;
 use cairn_host::net::urls::PeerUrl;
 use hyper::body::Incoming;
 use std::sync::atomic::Ordering::Relaxed;

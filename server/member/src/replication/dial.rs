@@ -24,7 +24,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use cairn_core::{buffers::clear_for_reuse, internal::Input};
+use cairn_core::{buffers::clear_for_reuse, replica::Input};
 use cairn_host::net::{dormant::Dormant, inline::return_to_runtime};
 use http::Method;
 use std::{

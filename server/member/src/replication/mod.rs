@@ -4,12 +4,12 @@
 //! Owns      the outgoing streams, both ends of a snapshot, and the repair of a corrupt store.
 //! Never     serves a client, or routes a request of the peer port.
 
-mod callbacks;
-mod dial;
-pub(crate) mod greeting;
-mod lane;
-mod limit_filter;
-pub(crate) mod membership;
-mod removal;
-pub(crate) mod repair;
-pub(crate) mod snapshot;
+pub mod callbacks;
+pub mod dial;
+pub mod greeting;
+pub mod lane;
+pub mod limit_filter;
+pub mod membership;
+pub mod removal;
+pub mod repair;
+pub mod snapshot;

@@ -11,10 +11,9 @@ use crate::{access::Proposer, state::ClusterState, types::printable};
 use cairn_core::{
     RpcError,
     admission::ClientId,
-    history::{History, HistoryEntry, HistoryRecord},
-    internal::{BACKUP_TARGETS_MAX, BackupTargetEntry, backup_targets},
+    history::{BACKUP_TARGETS_MAX, BackupTargetEntry, History, HistoryEntry, HistoryRecord},
 };
-use cairn_insight::{BackupFacts, message};
+use cairn_insight::BackupFacts;
 use cairn_mvcc::RevisionHold;
 use parking_lot::Mutex;
 use std::{
@@ -135,7 +134,7 @@ impl BackupTracker {
     pub fn facts_of_targets(&self) -> Vec<BackupFacts> {
         let mut all = self.reports();
         all.retain(|report| !report.target.is_empty());
-        let remembered = backup_targets(&History::lock(&self.history)).to_vec();
+        let remembered = History::lock(&self.history).backup_targets().to_vec();
         for target in remembered {
             if all.iter().all(|report| report.target != target) {
                 all.push(self.unheard(target));
@@ -146,7 +145,7 @@ impl BackupTracker {
 
     fn unheard(&self, target: String) -> BackupFacts {
         let reported_ms = self.started_ms.min(unix_ms_of(self.started_at));
-        message!(BackupFacts { target, reported_ms, is_unheard: true, is_remembered: true })
+        BackupFacts { target, reported_ms, is_unheard: true, is_remembered: true, ..Default::default() }
     }
 
     /// Returns the report with the newest point among the backups that have called last.
@@ -226,7 +225,7 @@ impl BackupTracker {
     fn should_add_target(&self, target: &str) -> bool {
         let is_missing = {
             let history = History::lock(&self.history);
-            let known = backup_targets(&history);
+            let known = history.backup_targets();
             known.len() < BACKUP_TARGETS_MAX && known.iter().all(|name| name != target)
         };
         let knows = |id: u64| id == self.cluster.member_id.0 || self.cluster.peers.features.knows_targets(id);

@@ -14,7 +14,7 @@ use super::{
 use crate::{scheduling::pacing::spawn_background, shared::SharedState};
 use cairn_core::{RpcError, etcd::SaveError, mirror::HALF_COPIED};
 use cairn_engine::io::uncached;
-use cairn_insight::{BaseResponse, ChangeBatch, EventKind, StateUpdate, message};
+use cairn_insight::{BaseResponse, ChangeBatch, EventKind, StateUpdate};
 use cairn_mvcc::InspectedStore;
 use cairn_proto::errors;
 use std::{mem, sync::Arc};
@@ -73,16 +73,16 @@ fn send(
 ) -> Result<(), SaveError> {
     let mut pace = shared.disk.pacer.pace();
     let mut send = |batch, is_last| {
-        let response = message!(BaseResponse {
+        let response = BaseResponse {
             cluster_id: shared.cluster_id.0,
             batch: Some(batch),
             is_last,
-            history_id: Some(history_id)
-        });
+            history_id: Some(history_id),
+        };
         pace.rest();
         pace.wait(|| sender.blocking_send(Ok(response)).map_err(|_| SaveError::Unwanted))
     };
-    send(message!(ChangeBatch { state: Some(state) }), false)?;
+    send(ChangeBatch { state: Some(state), ..Default::default() }, false)?;
     let mut batch = ChangeBatch::default();
     let mut bytes = 0;
     stored.kept_changes(|change| {

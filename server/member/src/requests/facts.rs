@@ -8,8 +8,8 @@
 use super::registry_facts;
 use crate::{shared::SharedState, types::printable};
 use cairn_core::{MemberId, state::members::is_learner};
-use cairn_engine::internal::without_advice;
-use cairn_insight::{Alarm, ClusterFacts, DiskFacts, LaggingWatcher, MemberFacts, Role, StoreFacts, message};
+use cairn_engine::without_advice;
+use cairn_insight::{Alarm, ClusterFacts, DiskFacts, LaggingWatcher, MemberFacts, Role, StoreFacts};
 use cairn_proto::etcdserverpb as pb;
 use std::{path::Path, sync::atomic::Ordering, time::Instant};
 
@@ -23,20 +23,25 @@ pub(crate) fn cluster_outline(shared: &SharedState) -> ClusterFacts {
         let id = MemberId(member.id).to_string();
         let name = printable(shared.label_of(member.id));
         let urls = member.member_attributes.iter().flat_map(|attributes| &attributes.client_urls);
-        message!(MemberFacts { id, name, role: role.into(), client_urls: urls.map(printable).collect() })
+        MemberFacts {
+            id,
+            name,
+            role: role.into(),
+            client_urls: urls.map(printable).collect(),
+            ..Default::default()
+        }
     });
-    let alarms = cluster.alarms.list(pb::AlarmType::None as i32).into_iter().map(|alarm| {
-        message!(Alarm {
-            kind: alarm.alarm().as_str_name().into(),
-            member_id: MemberId(alarm.member_id).to_string()
-        })
+    let alarms = cluster.alarms.list(pb::AlarmType::None as i32).into_iter().map(|alarm| Alarm {
+        kind: alarm.alarm().as_str_name().into(),
+        member_id: MemberId(alarm.member_id).to_string(),
     });
-    message!(ClusterFacts {
+    ClusterFacts {
         cluster_id: shared.cluster_id.to_string(),
         reported_by: printable(shared.label_of(shared.member_id.0)),
         members: members.collect(),
         alarms: alarms.collect(),
-    })
+        ..Default::default()
+    }
 }
 
 /// It may wait for the disk.
@@ -47,20 +52,18 @@ pub(crate) fn own_facts(shared: &SharedState) -> MemberFacts {
         let hub = shared.hub();
         (hub.stats(), hub.lags(LAGGING_WATCHERS_MAX))
     };
-    let lagging = lags.into_iter().map(|lag| {
-        message!(LaggingWatcher {
-            user: printable(&*lag.user.unwrap_or_default()),
-            address: printable(&*lag.address.unwrap_or_default()),
-            key: printable(lag.key),
-            lag_revisions: lag.revisions,
-            is_unread: lag.is_unread,
-        })
+    let lagging = lags.into_iter().map(|lag| LaggingWatcher {
+        user: printable(&*lag.user.unwrap_or_default()),
+        address: printable(&*lag.address.unwrap_or_default()),
+        key: printable(lag.key),
+        lag_revisions: lag.revisions,
+        is_unread: lag.is_unread,
     });
     let leader = raft.leader.load(Ordering::Relaxed);
     let leases = shared.leases.lessor().len() as u64;
     let upstream = shared.cluster.routing.upstream();
     let damage = shared.life.damage.reports().borrow().as_ref().map(|damage| without_advice(damage));
-    let mut facts = message!(MemberFacts {
+    let mut facts = MemberFacts {
         id: shared.member_id.to_string(),
         version: env!("CARGO_PKG_VERSION").into(),
         leader_id: if leader == 0 { String::new() } else { MemberId(leader).to_string() },
@@ -81,7 +84,8 @@ pub(crate) fn own_facts(shared: &SharedState) -> MemberFacts {
         store_damage: printable(damage.unwrap_or_default()),
         uptime_s: shared.now_ms() / 1000,
         has_served_snapshot: shared.journal.has_served_snapshot.load(Ordering::Relaxed),
-    });
+        ..Default::default()
+    };
     registry_facts::add_to_member(shared, &mut facts);
     facts
 }
@@ -92,14 +96,14 @@ fn store_facts(shared: &SharedState) -> StoreFacts {
     let live_bytes = reader.live_bytes().ok().map(|bytes| bytes as u64);
     let saved_bytes = shared.disk.db.stats().saved_bytes;
     let others_bytes = (used_bytes + saved_bytes).saturating_sub(live_bytes.unwrap_or_default());
-    message!(StoreFacts {
+    StoreFacts {
         keys: reader.keys().unwrap_or_default() as u64,
         used_bytes,
         quota_bytes: shared.cluster.settings.quota().unwrap_or_default(),
         saved_bytes,
         live_bytes,
         history_bytes: reader.history_bytes().ok().map(|bytes| bytes.min(others_bytes)),
-    })
+    }
 }
 
 fn disk_facts(shared: &SharedState) -> DiskFacts {
@@ -110,11 +114,11 @@ fn disk_facts(shared: &SharedState) -> DiskFacts {
     let shortage = disk.space.shortage().borrow().clone();
     let hung = disk.log_write.hung().borrow().clone();
     let path = shortage.as_ref().map(|shortage| shortage.file_system.clone()).or(dir).unwrap_or_default();
-    message!(DiskFacts {
+    DiskFacts {
         path: printable(path.as_os_str().as_encoded_bytes()),
         free_bytes: space.map_or(0, |space| space.free_bytes),
         total_bytes: space.map_or(0, |space| space.total_bytes),
         wanted_bytes: shortage.map_or(0, |shortage| shortage.wanted_bytes.max(1)),
         hung_ms: hung.map_or(0, |hung| hung.since.elapsed().as_millis() as u64),
-    })
+    }
 }

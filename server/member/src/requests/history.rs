@@ -28,8 +28,7 @@ use cairn_core::{
 };
 use cairn_insight::{
     AccessRules, ChangeBatch, ChangeRecord, ChangesCursor, ChangesRequest, ChangesResponse, ClockStep,
-    LeaseChange, RevisionFingerprint, StateUpdate, TimeMark, TimesRequest, TimesResponse, message,
-    times::second_of,
+    LeaseChange, RevisionFingerprint, StateUpdate, TimeMark, TimesRequest, TimesResponse, times::second_of,
 };
 use cairn_mvcc::{InspectedStore, KvRef, OpError, Reader, Revision, RevisionHold, StoredChange};
 use cairn_proto::errors;
@@ -98,7 +97,7 @@ impl HistoryHandler {
             };
             let time_ms = clock.now_ms();
             let clock_steps = clock_steps(&timeline, time_ms, revision);
-            Ok(message!(TimesResponse { marks, revision, time_ms, clock_steps, cluster_id, history_id }))
+            Ok(TimesResponse { marks, revision, time_ms, clock_steps, cluster_id, history_id })
         };
         self.reads.read(client.id, true, read).await
     }
@@ -152,13 +151,14 @@ impl HistoryHandler {
         let CapturedState { stored, state, history_id, access_index, leases_index, steps, cursor } =
             self.capture(request.cursor)?;
         let clock_steps = clock_steps(&lock_timeline(&self.timeline), state.time_ms, state.revision);
-        let mut response = message!(ChangesResponse {
+        let mut response = ChangesResponse {
             cluster_id: self.shared.cluster_id.0,
             history_id: Some(history_id),
             clock_steps,
             access_index,
             leases_index,
-        });
+            ..Default::default()
+        };
         if after > stored.revision() {
             return Ok((response, None));
         }
@@ -176,7 +176,7 @@ impl HistoryHandler {
             .take_while(|mark| mark.revision < next.main - i64::from(next.sub == 0))
             .map(mark)
             .collect();
-        response.batch = Some(message!(ChangeBatch { changes, marks, state: Some(state), steps }));
+        response.batch = Some(ChangeBatch { changes, marks, state: Some(state), steps });
         response.revision = next.main - 1;
         response.next_sub = next.sub;
         response.cursor = Some(cursor);
@@ -216,7 +216,7 @@ impl HistoryHandler {
             _ => (None, None),
         };
         let limits = Vec::from_iter(limits.iter().map(|LimitStatus { limit, .. }| limit.encode_to_vec()));
-        let cursor = message!(ChangesCursor {
+        let cursor = ChangesCursor {
             process: self.backups.process,
             lease_changes,
             auth_revision: auth.revision(),
@@ -224,9 +224,9 @@ impl HistoryHandler {
             limits_checksum: crc32fast::hash(&limits.concat()),
             index,
             registry_version: registry.version,
-        });
+        };
         let knows_rules = known.is_some_and(|known| has_same_rules(&known, &cursor));
-        let state = message!(StateUpdate {
+        let state = StateUpdate {
             revision: stored.revision(),
             index,
             time_ms: self.leader_clock.now_ms(),
@@ -236,7 +236,7 @@ impl HistoryHandler {
             has_all_leases,
             access: if knows_rules { None } else { Some(access_rules(&auth, limits, &registry)) },
             has_steps: steps.is_some(),
-        });
+        };
         let steps = steps.unwrap_or_default();
         Ok(CapturedState { stored, state, history_id, access_index, leases_index, steps, cursor })
     }
@@ -258,7 +258,7 @@ impl HistoryHandler {
             }
             Ok(ControlFlow::Break(()))
         })?;
-        Ok(message!(RevisionFingerprint { second, checksum }))
+        Ok(RevisionFingerprint { second, checksum })
     }
 }
 
@@ -268,7 +268,7 @@ fn lock_timeline(timeline: &Mutex<Timeline>) -> MutexGuard<'_, Timeline> {
 }
 
 fn mark(mark: cairn_core::timeline::TimeMark) -> TimeMark {
-    message!(TimeMark { second: mark.second, revision: mark.revision, is_exact: mark.is_exact })
+    TimeMark { second: mark.second, revision: mark.revision, is_exact: mark.is_exact }
 }
 
 fn clock_steps(timeline: &Timeline, now_ms: i64, revision: i64) -> Vec<ClockStep> {
@@ -277,11 +277,7 @@ fn clock_steps(timeline: &Timeline, now_ms: i64, revision: i64) -> Vec<ClockStep
 }
 
 fn clock_step(step: cairn_core::clock_steps::ClockStep) -> ClockStep {
-    message!(ClockStep {
-        after_second: step.after_second,
-        until_second: step.until_second,
-        revision: step.revision
-    })
+    ClockStep { after_second: step.after_second, until_second: step.until_second, revision: step.revision }
 }
 
 /// Returns whether two cursors stand for the same users, limits and registry.
@@ -303,13 +299,14 @@ fn steps_of(changes: &[StateChange], known: u64, leases: &[LeaseChange]) -> Vec<
             let limits = snapshot.limits.iter().map(|limit| limit.encode_to_vec()).collect();
             access_rules(&snapshot.auth, limits, &snapshot.registry)
         });
-        steps.push(message!(StateUpdate {
+        steps.push(StateUpdate {
             revision: change.revision,
             index: change.index,
             time_ms: change.second.saturating_mul(1000),
             leases: leases[first..end].to_vec(),
             access,
-        }));
+            ..Default::default()
+        });
         first = end;
     }
     steps
@@ -318,7 +315,7 @@ fn steps_of(changes: &[StateChange], known: u64, leases: &[LeaseChange]) -> Vec<
 pub(super) fn change_record(change: StoredChange<'_>) -> ChangeRecord {
     let mut pair = Vec::with_capacity(change.kv.encoded_len());
     KvRef { modified: change.revision.main, ..change.kv }.encode_into(&mut pair);
-    message!(ChangeRecord { pair: pair.into(), sub: change.revision.sub, is_deletion: change.delete })
+    ChangeRecord { pair: pair.into(), sub: change.revision.sub, is_deletion: change.delete }
 }
 
 /// Returns the changes from `from` on, and the revision of the one after them. Returns `None` if a revision is missing.
@@ -402,11 +399,11 @@ impl PageBuilder {
 /// Returns the changes of leases after the first `known`, or else all leases and `true`.
 fn leases_since(lessor: &Lessor, known: Option<u64>) -> (Vec<LeaseChange>, bool) {
     if let Some(changes) = known.and_then(|count| lessor.changes_since(count)) {
-        let changes = changes.into_iter().map(|(id, ttl_s)| message!(LeaseChange { id, ttl_s }));
+        let changes = changes.into_iter().map(|(id, ttl_s)| LeaseChange { id, ttl_s });
         return (changes.collect(), false);
     }
     let all = lessor.stored().into_iter();
-    let all = all.map(|lease| message!(LeaseChange { id: lease.id, ttl_s: Some(lease.ttl_s) }));
+    let all = all.map(|lease| LeaseChange { id: lease.id, ttl_s: Some(lease.ttl_s) });
     (all.collect(), true)
 }
 
@@ -417,9 +414,10 @@ fn access_rules(auth: &Auth, limits: Vec<Vec<u8>>, registry: &Registry) -> Acces
         users: auth.users().cloned().collect(),
         roles: auth.roles().cloned().collect(),
     };
-    message!(AccessRules {
+    AccessRules {
         users: users.encode_to_vec().into(),
         limits: limits.into_iter().map(Into::into).collect(),
         registry: registry.encode_to_vec().into(),
-    })
+        ..Default::default()
+    }
 }

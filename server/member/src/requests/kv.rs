@@ -21,7 +21,7 @@ use cairn_core::{
     state::ApplyResult,
     validate::{self, TxnPath},
 };
-use cairn_engine::internal::rechecking;
+use cairn_engine::rechecking;
 use cairn_mvcc::{RangeParts, TxnDone};
 use cairn_proto::{errors, etcdserverpb as pb, serve};
 use std::{sync::Arc, time::Instant};

@@ -19,8 +19,8 @@ use bytes::Bytes;
 use cairn_core::{
     Command, RETRY_ELSEWHERE, RpcError,
     auth::needs::{self, AccessChecker},
-    internal::Health,
     lessor::{KeepAlive, TimeLeft},
+    replica::Health,
     state::ApplyResult,
     validate,
 };

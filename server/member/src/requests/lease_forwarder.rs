@@ -11,7 +11,7 @@ use crate::{
     state::{ClusterState, peers::Lane},
     transport::dialer::ConnectError,
 };
-use cairn_core::{MemberId, internal::Health};
+use cairn_core::{MemberId, replica::Health};
 use cairn_proto::{etcdserverpb as pb, leasepb};
 use http::{Method, StatusCode};
 use prost::Message;

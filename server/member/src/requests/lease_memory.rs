@@ -13,10 +13,7 @@ use crate::{
 };
 use cairn_core::RpcError;
 use cairn_engine::random::mix;
-use cairn_mvcc::{
-    Reader,
-    internal::{ReaderExt as _, change_bytes},
-};
+use cairn_mvcc::{Reader, change_bytes};
 use cairn_proto::{
     errors,
     etcdserverpb::{PutRequest, TxnRequest, request_op::Request},

@@ -13,7 +13,7 @@ use crate::{
     types::{ClientContext, DefragmentError, ErasureError},
 };
 use cairn_core::{Command, RpcError, state::ApplyResult};
-use cairn_insight::{EraseResponse, diagnosis::FENCE_MARK, message};
+use cairn_insight::{EraseResponse, diagnosis::FENCE_MARK};
 use cairn_mvcc::HashDone;
 use cairn_proto::{errors, etcdserverpb as pb};
 use std::sync::Arc;
@@ -119,12 +119,7 @@ impl MaintenanceHandler {
         let copies = tokio::task::spawn_blocking(search).await.map_err(|_| stopped())?;
         let copies =
             copies.map_err(ErasureError::Engine)?.iter().map(|path| path.display().to_string()).collect();
-        Ok(message!(EraseResponse {
-            member_id: header.member_id,
-            compact_revision,
-            revision: header.revision,
-            copies: copies
-        }))
+        Ok(EraseResponse { member_id: header.member_id, compact_revision, revision: header.revision, copies })
     }
 
     /// Folds the changes in memory into the tree file, and gives the free space at its end back. Readers and writers

@@ -19,8 +19,10 @@ use ::http::StatusCode;
 use cairn_core::{
     Command, MemberId, RETRY_ELSEWHERE, RpcError,
     admission::ClientId,
-    internal::Input,
-    replica::conf::{ChangeKind, ConfChange},
+    replica::{
+        Input,
+        conf::{ChangeKind, ConfChange},
+    },
     state::{ApplyResult, reconfig::ClusterHealth},
 };
 use cairn_host::net::urls::{printed, validate_url};

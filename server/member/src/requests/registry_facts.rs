@@ -14,7 +14,6 @@ use cairn_core::{
 use cairn_insight::{
     AuthorityFacts, CertificateList, CertifiedKey, ClusterFacts, FullPrefix, MemberFacts, MigrationFacts,
     diagnosis::{CERTIFICATE_DAYS_MIN, ENDED_DAYS_MAX},
-    message,
 };
 use std::{collections::BTreeMap, sync::atomic::Ordering};
 
@@ -26,7 +25,7 @@ const DAY_S: i64 = 86_400;
 pub(crate) fn certificate_list(shared: &SharedState) -> CertificateList {
     let registry = shared.cluster.registry();
     let keys = registry.keys.iter().map(|(id, record)| certified_key(shared, id, record));
-    message!(CertificateList { authority: authority_facts(shared, &registry), keys: keys.collect() })
+    CertificateList { authority: authority_facts(shared, &registry), keys: keys.collect() }
 }
 
 pub(crate) fn add_to_cluster(shared: &SharedState, facts: &mut ClusterFacts) {
@@ -36,12 +35,10 @@ pub(crate) fn add_to_cluster(shared: &SharedState, facts: &mut ClusterFacts) {
         registry.settings.iter().map(|(name, value)| (printable(name), escaped(value))).collect();
     facts.authority = authority_facts(shared, &registry);
     facts.ending_certificates = ending_certificates(shared, &registry);
-    facts.migration = (mirror.phase() != MirrorPhase::Unused).then(|| {
-        message!(MigrationFacts {
-            source_cluster_id: format!("{:x}", mirror.source),
-            is_closed: mirror.is_active(),
-            has_own_users: registry.mirrored_users.is_some(),
-        })
+    facts.migration = (mirror.phase() != MirrorPhase::Unused).then(|| MigrationFacts {
+        source_cluster_id: format!("{:x}", mirror.source),
+        is_closed: mirror.is_active(),
+        has_own_users: registry.mirrored_users.is_some(),
     });
     let limits = shared.limits.list(shared.clock.now_ns());
     facts.full_prefixes = limits.iter().filter_map(full_prefix).take(FULL_PREFIXES_MAX).collect();
@@ -67,8 +64,11 @@ fn escaped(value: &str) -> String {
 
 pub(crate) fn authority_facts(shared: &SharedState, registry: &Registry) -> Option<AuthorityFacts> {
     let authority = registry.authority.as_ref()?;
-    let mut facts =
-        message!(AuthorityFacts { id: authority.id.clone(), admits_unrecorded: authority.admits_unrecorded });
+    let mut facts = AuthorityFacts {
+        id: authority.id.clone(),
+        admits_unrecorded: authority.admits_unrecorded,
+        ..Default::default()
+    };
     facts.dropped_ids.clone_from(&authority.dropped);
     facts.aborted_ids.clone_from(&authority.aborted);
     facts.is_exposed = authority.has_lost_holder || has_signed_for_departed_machine(registry, &authority.id);
@@ -109,7 +109,7 @@ fn certified_key(shared: &SharedState, id: &str, record: &KeyRecord) -> Certifie
         Revocation::Refounded => "cluster replaced",
         _ => "revoked",
     };
-    message!(CertifiedKey {
+    CertifiedKey {
         id: printable(id),
         name: printable(&record.name),
         machine: if is_of_member {
@@ -120,7 +120,7 @@ fn certified_key(shared: &SharedState, id: &str, record: &KeyRecord) -> Certifie
         authority_id: printable(&record.authority),
         not_after_s: record.not_after_s,
         revocation: revocation.to_owned(),
-    })
+    }
 }
 
 fn ending_certificates(shared: &SharedState, registry: &Registry) -> Vec<CertifiedKey> {
@@ -153,5 +153,5 @@ fn full_prefix(status: &LimitStatus) -> Option<FullPrefix> {
     let is_full =
         |used: u64, max: u64| max > 0 && u128::from(used) * 100 >= u128::from(max) * FULL_PERCENT_MIN;
     let (is_of_keys, used, max) = usages.into_iter().find(|(_, used, max)| is_full(*used, *max))?;
-    Some(message!(FullPrefix { prefix: printable(&limit.subject.name), is_of_keys, used, max }))
+    Some(FullPrefix { prefix: printable(&limit.subject.name), is_of_keys, used, max })
 }

@@ -17,8 +17,7 @@ use crate::{
 use cairn_core::{
     RpcError,
     auth::{Identity, needs},
-    internal::MovedStream,
-    watch::{Hub, Outbox, OutboxItem, StreamId},
+    watch::{Hub, MovedStream, Outbox, OutboxItem, StreamId},
 };
 use cairn_proto::{errors, etcdserverpb as pb, serve};
 use parking_lot::Mutex;

@@ -15,7 +15,6 @@ use crate::{
 };
 use bytes::Bytes;
 use cairn_core::{RpcError, convert};
-use cairn_mvcc::internal::ReaderExt as _;
 use cairn_proto::{
     errors,
     etcdserverpb::{DeleteRangeRequest, TxnRequest, request_op::Request},

@@ -10,7 +10,7 @@ use super::fair_semaphore::FairSemaphore;
 use crate::types::MemberClock;
 use cairn_core::admission::ClientId;
 use cairn_engine::io;
-use cairn_host::internal::run_blocking;
+use cairn_host::run_blocking;
 
 /// Most short reads that wait for the disk at a time. A disk serves about this many in parallel.
 const DISK_READS_MAX: usize = 48;

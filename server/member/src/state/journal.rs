@@ -7,7 +7,7 @@
 //! Never     survives a restart: the log output has everything.
 
 use cairn_core::state::EndedLease;
-use cairn_insight::{ClusterEvent, EventKind, message};
+use cairn_insight::{ClusterEvent, EventKind};
 use cairn_mvcc::{Event, RevisionEvents};
 use cairn_syntax::escape_bytes;
 use parking_lot::Mutex;
@@ -59,11 +59,7 @@ impl EventJournal {
         if let Some(oldest) = of_kind.nth_back(EVENTS_PER_KIND - 1) {
             events.remove(oldest);
         }
-        events.push_back(message!(ClusterEvent {
-            time_ms,
-            kind: kind.into(),
-            text: escape_bytes(text.as_bytes())
-        }));
+        events.push_back(ClusterEvent { time_ms, kind: kind.into(), text: escape_bytes(text.as_bytes()) });
     }
 
     pub fn events(&self) -> Vec<ClusterEvent> {

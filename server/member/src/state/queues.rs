@@ -13,8 +13,7 @@ use crate::{
 use cairn_core::{
     EntryId, LogIndex, RpcError,
     admission::Permit,
-    internal::Input,
-    replica::{CommittedEntry, Leadership, message::PeerMessage},
+    replica::{CommittedEntry, Input, Leadership, message::PeerMessage},
     state::{ApplyResult, ProposalContext},
 };
 use cairn_scheduler::stage::{StagePool, StageQueue};

@@ -7,7 +7,7 @@
 //! Never     decides anything.
 
 use crate::stages::RecentSyncs;
-use cairn_core::{EntryId, internal::Health};
+use cairn_core::{EntryId, replica::Health};
 use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,

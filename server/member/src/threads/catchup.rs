@@ -12,12 +12,12 @@ use crate::{
     types::MemberClock,
 };
 use bytes::Bytes;
+use cairn_core::repair::is_of_store;
 use cairn_core::watch::{
     CatchUpStep, HistoryError, ReaderHistory,
     catchup::{History, HistoryChunk},
 };
-use cairn_core::{internal::HubExt as _, repair::is_of_store};
-use cairn_engine::{internal::rechecking, io};
+use cairn_engine::{io, rechecking};
 use cairn_mvcc::{Event, KeyRange, OpError, Reader, Revision, RevisionEvents};
 use std::{
     cell::{Cell, RefCell},

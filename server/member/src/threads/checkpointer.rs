@@ -26,7 +26,6 @@ use crate::{
     shared::SharedState,
     state::CheckpointMessage,
 };
-use cairn_engine::internal::DbExt as _;
 use cairn_engine::{Error, LogSize, ShrinkStep, ShrinkUrgency, io::Progress};
 use std::{
     sync::Arc,

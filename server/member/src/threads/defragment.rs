@@ -14,9 +14,8 @@ use super::compression::RECODING_STEP;
 use crate::{disk::reserve::SurplusPolicy, shared::SharedState, types::DefragmentError};
 use cairn_core::repair::is_of_store;
 use cairn_engine::{
-    Error, ShrinkStep, ShrinkUrgency,
+    Error, RecodingGoal, ShrinkStep, ShrinkUrgency,
     failpoints::{failpoint, returned},
-    internal::{DbExt as _, RecodingGoal},
     io::Progress,
 };
 use tokio::sync::oneshot;

@@ -14,11 +14,7 @@ use super::{
 };
 use crate::{replication::snapshot::held_log_floor, shared::SharedState, types::ErasureError};
 use cairn_core::repair::is_of_store;
-use cairn_engine::{
-    Error,
-    internal::{DbExt as _, ErasureStep, PageErasure, RecodingGoal, WalExt as _},
-    io::Progress,
-};
+use cairn_engine::{ErasureStep, Error, PageErasure, RecodingGoal, io::Progress};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 

@@ -12,8 +12,8 @@ use crate::{
     disk::files::MemberDisk,
     state::{CheckpointMessage, Lifecycle, RaftStatus, ThreadQueues},
 };
-use cairn_core::internal::Input;
-use cairn_engine::{Error, internal::WalExt as _, wal::Wal};
+use cairn_core::replica::Input;
+use cairn_engine::{Error, wal::Wal};
 use cairn_scheduler::stage::{NextTurn, Runner, Stage};
 use std::{
     sync::Arc,

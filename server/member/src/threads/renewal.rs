@@ -8,8 +8,8 @@
 use super::compression::step_within_quota;
 use crate::{shared::SharedState, types::ErasureError};
 use cairn_engine::{
-    internal::{DICTIONARIES_MAX, DbExt as _, PRIVATE_MODE, RecodingGoal},
-    io::Progress,
+    DICTIONARIES_MAX, RecodingGoal,
+    io::{PRIVATE_MODE, Progress},
 };
 use std::{
     error::Error,

@@ -23,9 +23,8 @@ use crate::{
 use cairn_core::{
     EntryId, LogIndex, MemberId, RETRY_ELSEWHERE, Term,
     buffers::{append_moving, clear_for_reuse},
-    internal::{Health, HostStatus, Input, ReplicaExt},
     replica::{
-        Effects, Leadership, Proposal, Replica,
+        Effects, Health, HostStatus, Input, Leadership, Proposal, Replica,
         message::{MessageKind, PeerEntry, PeerMessage},
     },
 };

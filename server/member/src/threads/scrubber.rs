@@ -12,8 +12,8 @@
 use crate::{disk::scrub_position::ScrubPositionFile, shared::SharedState, state::CheckpointMessage};
 use cairn_engine::{
     Damage, Error, Scrub, ScrubStep,
-    internal::{WalExt as _, without_advice},
     io::{Budget, Pacer},
+    without_advice,
 };
 use std::ops::RangeInclusive;
 use tracing::{error, warn};

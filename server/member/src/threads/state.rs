@@ -21,21 +21,19 @@ use crate::{
     state::{LocalProposal, ReadWaiter, ReplyTo, StateMessage, wake_all},
     types::wall_s,
 };
-use cairn_core::internal::StateExt as _;
 use cairn_core::{
     AutoCompaction, Command, LogIndex, MemberId, RpcError,
     admission::{PACE_INTERVAL_MS, Permit},
     buffers::{append_moving, clear_for_reuse},
     compactor::Compactor,
-    internal::{Input, LessorExt as _, add_past_samples},
     leaders::{LeaderEvent, LeaderTracker},
     lessor::{CHECKPOINTS_PER_ENTRY, SCAN_INTERVAL_MS},
     repair::is_of_store,
-    replica::{CommittedEntry, Leadership, conf::ChangeKind},
+    replica::{CommittedEntry, Input, Leadership, conf::ChangeKind},
     state::{AppliedCompaction, ApplyResult, BatchOutcome, FatalError, State},
     watch::{HistoryError, Hub, ReaderHistory, publish},
 };
-use cairn_engine::internal::{DbExt as _, rechecking};
+use cairn_engine::rechecking;
 use cairn_insight::EventKind;
 use cairn_mvcc::{OpError, PurgeBudget, PurgeProgress, RevisionEvents};
 use cairn_proto::{errors, etcdserverpb as pb};
@@ -142,7 +140,7 @@ fn new_compactor(compaction: AutoCompaction, shared: &SharedState, state: &State
     let mut compactor = Compactor::new(compaction, shared.now_ms(), revision(shared));
     let timeline = state.timeline();
     let timeline = timeline.lock().expect("a failure under this lock ends the member");
-    add_past_samples(&mut compactor, &timeline, wall_s().cast_signed());
+    compactor.add_past_samples(&timeline, wall_s().cast_signed());
     compactor
 }
 

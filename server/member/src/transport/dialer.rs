@@ -7,11 +7,13 @@
 //! Never     looks at the data, or tries again.
 
 use super::{callback::CallbackRequester, silence::SilenceTimer};
-use cairn_client::{Dialer, Endpoint, Io, internal::connect_resolved};
+use cairn_client::{Dialer, Endpoint, Io, race::connect_resolved};
 use cairn_host::{
-    internal::{resolve, resolve_peer},
-    net::stream::{MaybeTlsStream, RawSocket},
-    net::urls::PeerUrl,
+    dns::{resolve, resolve_peer},
+    net::{
+        stream::{MaybeTlsStream, RawSocket},
+        urls::PeerUrl,
+    },
     security::tls::{
         DialTls,
         dial::dial,

@@ -15,7 +15,7 @@ use super::{
     wire::{FrameReader, body, frame},
 };
 use bytes::Bytes;
-use cairn_core::{MemberId, internal::MovedStream};
+use cairn_core::{MemberId, watch::MovedStream};
 use cairn_proto::{etcdserverpb::WatchRequest, serve::WatchResponse};
 use http::{Method, Response, StatusCode};
 use http_body_util::{BodyExt as _, Full};

@@ -12,7 +12,7 @@ use super::{
 use bytes::Bytes;
 use cairn_core::{ClusterId, MemberId};
 use cairn_host::net::transport::{body::ResponseBody, upload::IncomingBody};
-use cairn_insight::internal::CLUSTER_MISMATCH;
+use cairn_insight::CLUSTER_MISMATCH;
 use http::{HeaderValue, Response, StatusCode, header};
 use tokio::{sync::mpsc, time::timeout};
 

@@ -5,17 +5,17 @@
 //! Holds     all of it works without a running member, as a repair needs.
 //! Never     knows who is a member, or what a message means.
 
-pub(crate) mod callback;
-pub(crate) mod connection;
+pub mod callback;
+pub mod connection;
 #[cfg(test)]
 mod connection_tests;
-pub(crate) mod dialer;
-pub(crate) mod forwarding;
-pub(crate) mod handshake;
-pub(crate) mod headers;
-pub(crate) mod http;
-mod silence;
-pub(crate) mod snapshot;
-pub(crate) mod timeouts;
-pub(crate) mod upgrade;
-pub(crate) mod wire;
+pub mod dialer;
+pub mod forwarding;
+pub mod handshake;
+pub mod headers;
+pub mod http;
+pub mod silence;
+pub mod snapshot;
+pub mod timeouts;
+pub mod upgrade;
+pub mod wire;

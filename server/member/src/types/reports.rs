@@ -49,7 +49,6 @@ pub struct PeerStats {
 
 /// Why a defragmentation did not finish. Clients get the text.
 #[derive(Clone, Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum DefragmentError {
     #[error(
         "cannot defragment: {0}; nothing is lost: free some space there, and the member continues by itself"

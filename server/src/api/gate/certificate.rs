@@ -6,14 +6,10 @@
 //!           2. a certificate of the operator's own CA needs no record.
 //! Never     waits, or knows a connection.
 
-use crate::{
-    member::RpcError,
-    security::{
-        pki::authority::{authority_id, key_id},
-        tls::x509,
-    },
-};
 use cairn_core::registry::{KeyRecord, Registry};
+use cairn_host::security::pki::authority::{authority_id, key_id};
+use cairn_member::RpcError;
+use cairn_tls::x509;
 use rustls::pki_types::CertificateDer;
 use tonic::Code;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
@@ -114,7 +110,6 @@ impl CallerCertificate {
 mod tests {
     use super::*;
     use cairn_core::registry::AuthorityRecord;
-    use cairn_insight::message;
 
     fn shown(name: &str, key_id: &str, issuers: &[&str]) -> CallerCertificate {
         let issuers = issuers.iter().map(|id| (*id).to_owned()).collect();
@@ -123,11 +118,16 @@ mod tests {
 
     #[test]
     fn a_stolen_key_of_the_authority_makes_no_certificate_that_counts() {
-        let alice = message!(KeyRecord { name: "alice".into() });
-        let registry = message!(Registry {
-            authority: Some(message!(AuthorityRecord { id: "ours".into(), dropped: vec!["old".into()] })),
+        let alice = KeyRecord { name: "alice".into(), ..Default::default() };
+        let registry = Registry {
+            authority: Some(AuthorityRecord {
+                id: "ours".into(),
+                dropped: vec!["old".into()],
+                ..Default::default()
+            }),
             keys: [("k".to_owned(), alice.clone())].into(),
-        });
+            ..Default::default()
+        };
         for (certificate, is_at_peer_port, expected) in [
             (shown("alice", "k", &["ours"]), false, KeyStatus::Recorded(&alice)),
             (shown("alice", "k", &["ours"]), true, KeyStatus::Unrecorded),

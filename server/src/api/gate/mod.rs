@@ -15,16 +15,15 @@ pub(crate) use peers::AUTHORITY_PATH;
 pub(super) use peers::{is_open_to_refused, is_peer_path, serve_peer};
 
 use super::{ApiState, wait_until_true};
-use crate::{
-    member::{Member, MemberId, RpcError, peers::REMOVED},
-    net::transport::connection::ConnectionState,
-    security::pki::{PkiDir, renewal::OwnCertificate},
-};
 use cairn_core::{
     RETRY_ELSEWHERE,
     registry::{KeyRecord, Registry, Revocation},
 };
-use cairn_member::internal::{member_health, note_other_cluster};
+use cairn_host::{
+    net::transport::connection::ConnectionState,
+    security::pki::{PkiDir, renewal::OwnCertificate},
+};
+use cairn_member::{Member, MemberId, RpcError, transport::handshake::REMOVED};
 use certificate::{DROPPED, KeyStatus, MACHINE_REVOKED, REVOKED, UNRECORDED};
 use peers::PeerKeys;
 use std::{future::pending, sync::Arc, time::Duration};
@@ -101,7 +100,7 @@ impl GatedConnection<'_> {
             return;
         }
         // The client must not wait for a catch-up that will not come.
-        if member_health(member).is_left_behind() {
+        if member.health().is_left_behind() {
             return self.state.refuse(RETRY_ELSEWHERE);
         }
         match member.catch_up().await {
@@ -178,7 +177,7 @@ impl GatedConnection<'_> {
             return Some(if has_left { MACHINE_REVOKED } else { REVOKED });
         }
         if record.is_peer && record.revocation() == Revocation::Refounded {
-            note_other_cluster(member, &record.machine);
+            member.note_other_cluster(&record.machine);
             return Some(CLUSTER_REPLACED);
         }
         match member.is_removal_durable(MemberId(record.member_id)) {

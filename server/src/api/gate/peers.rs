@@ -10,10 +10,12 @@
 use crate::{
     api::ApiState,
     enrollment::replacement::{PROOFS_PATH, read_proofs_except},
-    member::{Member, peers::http::reply},
+};
+use cairn_host::{
     net::transport::{body::ResponseBody, connection::ConnectionState},
     security::pki::{authority::KEYS_FILE, renewal::OwnCertificate},
 };
+use cairn_member::{Member, transport::http::reply};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use http::{Response, StatusCode};
 use parking_lot::Mutex;

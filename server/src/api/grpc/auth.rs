@@ -8,8 +8,8 @@
 
 use super::status::RpcStatus;
 use super::{CallMetadata, GrpcCall};
-use crate::member::Caller;
 use cairn_core::RETRY_ELSEWHERE;
+use cairn_member::Caller;
 use cairn_proto::{errors, etcdserverpb as pb};
 use http::HeaderMap;
 use std::sync::Arc;

@@ -19,12 +19,10 @@ use super::{
     unary::{FramedResponse, UnaryRequest, UnaryResponse, encode_response},
     watch,
 };
-use crate::{
-    net::transport::{
-        body::{ResponseBody, WhenUnread},
-        upload::IncomingBody,
-    },
-    telemetry::metrics::StreamApi,
+use crate::telemetry::metrics::StreamApi;
+use cairn_host::net::transport::{
+    body::{ResponseBody, WhenUnread},
+    upload::IncomingBody,
 };
 use cairn_proto::{
     errors, etcdserverpb as pb,

@@ -13,13 +13,11 @@ use super::{
     message::frame_header,
     status::RpcStatus,
 };
-use crate::{
-    api::{ApiState, RemoteClient},
-    net::transport::{body::ResponseBody, upload::IncomingBody},
-};
+use crate::api::{ApiState, RemoteClient};
 use bytes::Bytes;
 use cairn_core::RETRY_ELSEWHERE;
-use cairn_member::internal::{ForwardError, ForwardedCall, Forwarder, PendingWrite, accept_forwarded_call};
+use cairn_host::net::transport::{body::ResponseBody, upload::IncomingBody};
+use cairn_member::{ForwardError, ForwardedCall, Forwarder, PendingWrite, peers::accept_forwarded_call};
 use cairn_proto::{errors, etcdserverpb::RangeRequest, outcome::WriteOutcome, policy::Rpc};
 use http::{Request, Response};
 use prost::Message as _;

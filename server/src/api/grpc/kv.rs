@@ -18,16 +18,16 @@ use super::{
     prev_kv::PreviousPairs,
     status::RpcStatus,
 };
-use crate::{
-    member::{Member, RangeChunks, TxnResult},
-    memory::Account,
-    net::transport::response_memory::{FREE_BYTES, ResponseShare},
-};
 use cairn_core::{
     convert,
     validate::{TxnPath, txn_path},
 };
+use cairn_host::{
+    memory::Account,
+    net::transport::response_memory::{FREE_BYTES, ResponseShare},
+};
 use cairn_insight::audit::AuditOperation;
+use cairn_member::{Member, RangeChunks, TxnResult};
 use cairn_mvcc::{OpDone, RangeDone, RangeParts, TxnDone};
 use cairn_proto::{
     etcdserverpb::{RangeRequest, ResponseHeader, TxnRequest},

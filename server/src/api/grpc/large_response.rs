@@ -9,8 +9,9 @@
 use super::message::{HEAD_BYTES, frame_header};
 use super::pieces::Piece;
 use super::status::{INTERNAL, RpcStatus};
-use crate::{member::Member, memory::Account, net::transport::response_memory::ResponseShare};
 use bytes::{Bytes, BytesMut};
+use cairn_host::{memory::Account, net::transport::response_memory::ResponseShare};
+use cairn_member::Member;
 use cairn_mvcc::RangeParts;
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use prost::encoding;

@@ -16,14 +16,14 @@ use super::{
 use crate::{
     api::{ApiState, RemoteClient, watch_leader, watch_progress},
     config::{
-        Config,
+        DaemonOptions,
         raw::{Invocation, RawConfig},
     },
-    log::Log,
-    member::{Member, Observer, config::MemberConfig},
     telemetry::metrics::Metrics,
 };
-use cairn_core::internal::Health;
+use cairn_core::replica::Health;
+use cairn_host::log::Log;
+use cairn_member::{Member, MemberOptions, Observer};
 use cairn_proto::errors;
 use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -41,7 +41,7 @@ impl Observer for Quiet {}
 
 fn api_state() -> Arc<ApiState> {
     let Ok(Invocation::Serve(flags)) = RawConfig::read(&[], std::iter::empty()) else { panic!("no flags") };
-    let (config, _) = Config::new(&flags).expect("the defaults are served");
+    let (config, _) = DaemonOptions::new(&flags).expect("the defaults are served");
     Arc::new(ApiState::new(config, Log::fallback(), Arc::new(Metrics::new(false))))
 }
 
@@ -71,7 +71,7 @@ fn open_call(
 #[tokio::test]
 async fn without_a_leader_a_call_that_asks_for_one_is_refused_at_once_and_no_other() {
     let dir = tempfile::tempdir().expect("a directory");
-    let config = MemberConfig::new(dir.path().to_path_buf(), 7);
+    let config = MemberOptions::new(dir.path().to_path_buf(), 7);
     let member = Member::start(config, Arc::new(Quiet)).await.expect("it starts");
     let api = api_state();
     api.open(member.clone());
@@ -104,7 +104,7 @@ async fn without_a_leader_a_call_that_asks_for_one_is_refused_at_once_and_no_oth
 #[tokio::test]
 async fn a_check_from_before_the_members_recovery_ends_no_stream() {
     let dir = tempfile::tempdir().expect("a directory");
-    let config = MemberConfig::new(dir.path().to_path_buf(), 7);
+    let config = MemberOptions::new(dir.path().to_path_buf(), 7);
     let member = Member::start(config, Arc::new(Quiet)).await.expect("it starts");
     let api = api_state();
     api.open(member.clone());

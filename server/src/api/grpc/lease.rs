@@ -10,7 +10,6 @@
 //! Never     decides whether a lease is alive.
 
 use super::{GrpcCall, message::RequestStream, observed::StreamLoad, status::RpcStatus};
-use cairn_member::internal::renew_or_redirect;
 use cairn_proto::{
     etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse},
     policy::Rpc,
@@ -86,7 +85,7 @@ async fn renew(
     load.count(1, 0);
     let renew_here = async |request: LeaseKeepAliveRequest| {
         if call.is_keep_alive_loop() {
-            renew_or_redirect(&call.member, request.id).await
+            call.member.renew_or_redirect(request.id).await
         } else {
             call.member.lease_keep_alive(request.id).await
         }

@@ -11,9 +11,9 @@
 //! Never     looks at a password, or knows whether a user exists.
 
 use super::auth::FAILURES_BURST;
-use crate::net::transport::buckets::address;
 use cairn_bucket::TokenBucket;
 use cairn_core::{RETRY_ELSEWHERE, RpcError};
+use cairn_host::net::transport::buckets::address;
 use parking_lot::Mutex;
 use std::{
     collections::HashMap,
@@ -27,9 +27,6 @@ use tokio::{
     sync::Notify,
     time::{Instant, sleep},
 };
-
-#[doc(hidden)]
-pub use crate::compat::aliases::api_grpc_logins::*;
 
 /// At most this many logins run at once. A single address gets at most half of them.
 const PERMITS: usize = 2048;

@@ -10,8 +10,9 @@
 use super::metadata::CallMetadata;
 use super::reader::MessageReader;
 use super::status::{INTERNAL, RESOURCE_EXHAUSTED, RpcStatus, UNIMPLEMENTED};
-use crate::{memory::Reservation, telemetry::metrics::Metrics};
+use crate::telemetry::metrics::Metrics;
 use bytes::{Buf, BufMut, Bytes};
+use cairn_host::memory::Reservation;
 use cairn_proto::errors;
 use http::HeaderMap;
 use prost::{
@@ -32,9 +33,6 @@ use tonic::{
     Code, Streaming,
     codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
 };
-
-#[doc(hidden)]
-pub use crate::compat::aliases::api_grpc_message::*;
 
 /// The header of a message: whether it is compressed, and its length.
 pub(super) const HEAD_BYTES: usize = 5;

@@ -46,15 +46,12 @@ pub(crate) use reader::{MessageCost, PrepaidMemory};
 pub use unary::UnaryResponse;
 
 use super::{ApiState, RemoteClient};
-use crate::{
-    audit::CallAudit,
-    config::MESSAGE_OVERHEAD_BYTES,
-    member::Member,
+use crate::{audit::CallAudit, config::MESSAGE_OVERHEAD_BYTES, telemetry::origin::CallOrigin};
+use cairn_host::{
     memory::Account,
     net::transport::{body::ResponseBody, reply::ServiceResponse, upload::IncomingBody},
-    telemetry::origin::CallOrigin,
 };
-use cairn_member::internal::{Forwarder, member_health};
+use cairn_member::{Forwarder, Member};
 use cairn_proto::{
     errors,
     methods::{MethodKind, Permission},
@@ -69,9 +66,6 @@ use routes::GrpcRoute;
 use status::{INTERNAL, RpcStatus, UNIMPLEMENTED};
 use std::{future::ready, sync::Arc, time::Duration};
 use tokio::time::{Instant, timeout};
-
-#[doc(hidden)]
-pub use crate::compat::aliases::api_grpc::*;
 
 /// A refused call may take this long to send its first frame.
 const FIRST_FRAME_TIMEOUT: Duration = Duration::from_millis(50);
@@ -283,7 +277,7 @@ impl GrpcCall {
         if lacks_leader && misplaced.is_none() {
             return Err(refusal().into());
         }
-        let may_redirect = metadata.is_go_client() && member_health(&member).redirects_clients();
+        let may_redirect = metadata.is_go_client() && member.health().redirects_clients();
         let user = member.caller_name();
         let account = for_user(account, user.clone());
         // Without authentication, a certificate that has no name is as good as none.

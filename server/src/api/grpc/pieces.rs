@@ -9,9 +9,11 @@
 //! Never     interprets the content.
 
 use super::recorder::CallRecorder;
-use crate::net::transport::reply;
-use crate::net::transport::response_memory::{InFlightBytes, ResponseShare};
 use bytes::Bytes;
+use cairn_host::net::transport::{
+    reply,
+    response_memory::{InFlightBytes, ResponseShare},
+};
 use futures_util::stream::BoxStream;
 use http_body::Frame;
 use std::{

@@ -7,12 +7,12 @@
 //! Holds     a write without `prev_kv` reads nothing.
 //! Never     refuses a write. A range that cannot be measured counts as empty, and the write finds the same fault.
 
-use crate::{
-    member::Member,
+use bytes::Bytes;
+use cairn_host::{
     memory::Account,
     net::transport::response_memory::{FREE_BYTES, ResponseShare},
 };
-use bytes::Bytes;
+use cairn_member::Member;
 use cairn_proto::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest, request_op::Request,
 };

@@ -13,13 +13,13 @@ use super::{
     message::{END_TIMEOUT, HEAD_BYTES, NO_MESSAGE, RawCodec, translate_tonic_error},
     status::RpcStatus,
 };
-use crate::{
-    member::StreamPacer,
+use bytes::Bytes;
+use cairn_core::validate::TXN_TOTAL_FACTOR;
+use cairn_host::{
     memory::{Account, MemoryPool, Reservation},
     net::transport::{stall::StallTimer, upload::IncomingBody},
 };
-use bytes::Bytes;
-use cairn_core::validate::TXN_TOTAL_FACTOR;
+use cairn_member::StreamPacer;
 use cairn_proto::{methods::MethodKind, policy::Rpc, txn};
 use std::future::poll_fn;
 use tokio::time::timeout;

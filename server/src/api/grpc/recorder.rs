@@ -5,12 +5,10 @@
 //! Holds     each call is counted once: with its code, or as Canceled if its body is dropped.
 
 use super::status::CANCELED;
-use crate::{member::stages::StageTimes, telemetry::metrics::Metrics};
+use crate::telemetry::metrics::Metrics;
+use cairn_member::stages::StageTimes;
 use cairn_proto::policy::Rpc;
 use std::{sync::Arc, time::Instant};
-
-#[doc(hidden)]
-pub use crate::compat::aliases::api_grpc_recorder::*;
 
 /// Counts the end of one call.
 pub struct CallRecorder {

@@ -8,10 +8,9 @@
 //! Never     redirects a client that would report an error instead of retrying.
 
 use super::{CallMetadata, GrpcCall, status::RpcStatus};
-use crate::member::Member;
 use bytes::Bytes;
 use cairn_core::validate::{TXN_TOTAL_FACTOR, TxnPath, txn_path};
-use cairn_member::internal::{Forwarder, member_health, redirect_if_unhealthy};
+use cairn_member::{Forwarder, Member};
 use cairn_proto::{
     errors::{self, WireError},
     etcdserverpb::{RangeRequest, TxnRequest},
@@ -61,7 +60,7 @@ pub(super) fn is_misplaced(member: &Member, rpc: Rpc, metadata: &CallMetadata<'_
     if !(is_loop || rpc == Rpc::Watch) || metadata.token.is_none() {
         return false;
     }
-    let health = member_health(member);
+    let health = member.health();
     // A member that is left behind still renews leases, unless it lacks the login.
     let lacks_entries = health.is_left_behind() && (rpc == Rpc::Watch || !member.is_caller_known());
     (health.is_partitioned() || lacks_entries) && metadata.is_go_client() && !Forwarder(member).is_active()
@@ -74,7 +73,7 @@ impl GrpcCall {
 
     pub(super) async fn redirect(&self, message: &Bytes) -> Result<(), RpcStatus> {
         if self.needs_consensus(message) {
-            redirect_if_unhealthy(&self.member).await?;
+            self.member.redirect_if_unhealthy().await?;
         }
         Ok(())
     }

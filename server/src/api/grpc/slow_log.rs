@@ -7,11 +7,9 @@
 //! Never     costs a call more than copies of a few pointers.
 
 use super::{GrpcCall, status::RpcStatus};
-use crate::{
-    log,
-    member::stages::{RequestStage, StageTimes},
-};
 use bytes::Bytes;
+use cairn_host::log;
+use cairn_member::stages::{RequestStage, StageTimes};
 use cairn_proto::{errors, etcdserverpb as pb, policy::Wait};
 use cairn_syntax::format_duration;
 use std::time::SystemTime;

@@ -4,15 +4,12 @@
 //! Owns      the numbers of the codes.
 //! Never     defines an error message: `cairn_proto::errors` has those that clients compare.
 
-use crate::net::transport::body::ResponseBody;
 pub use crate::telemetry::metrics::CODES;
 use cairn_core::limits::rate::RateExceeded;
+use cairn_host::net::transport::body::ResponseBody;
 use cairn_proto::errors::{self, WireError};
 use http::Response;
 use std::borrow::Cow;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::api_grpc_status::*;
 
 pub const CANCELED: u32 = 1;
 pub const UNKNOWN: u32 = 2;

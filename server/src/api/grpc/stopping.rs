@@ -10,9 +10,10 @@
 //! Never     decides whether a write was applied: its [`WriteOutcome`] says that.
 
 use super::{GrpcCall, status::RpcStatus};
-use crate::net::transport::{body::ResponseBody, connection::ConnectionState, reply::RefuseStream};
 use cairn_core::RETRY_ELSEWHERE;
-use cairn_host::internal::MisplacedStream;
+use cairn_host::net::transport::{
+    body::ResponseBody, connection::ConnectionState, http2::MisplacedStream, reply::RefuseStream,
+};
 use cairn_proto::{
     errors::{self, WireError},
     methods::MethodKind,

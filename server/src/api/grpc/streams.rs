@@ -14,16 +14,15 @@ use super::{
     status::RpcStatus,
     writer::{MessageWriter, StreamMessage, WriterSettings},
 };
-use crate::{
-    api::wait_until_true,
-    member::{StreamPacer, paced},
-    net::transport::{
+use crate::api::wait_until_true;
+use cairn_host::net::{
+    dormant::Dormant,
+    transport::{
         body::{ResponseBody, WhenUnread},
         upload::IncomingBody,
     },
 };
-use cairn_host::net::dormant::Dormant;
-use cairn_member::internal::{Forwarder, member_health};
+use cairn_member::{Forwarder, StreamPacer, paced};
 use cairn_proto::{errors, policy::Rpc};
 use futures_util::{FutureExt as _, Stream, StreamExt as _, future::BoxFuture, stream};
 use prost::Message;
@@ -106,7 +105,7 @@ impl GrpcCall {
             is_served: Box::new(move || {
                 let is_forwarded =
                     if renews { Forwarder(&member).is_active() } else { has_moved.load(Relaxed) };
-                is_forwarded || (member.has_leader() && member_health(&member).follows_leader())
+                is_forwarded || (member.has_leader() && member.health().follows_leader())
             }),
             error_without_leader: super::redirect::leaderless_error(self.route.rpc, self.deadline.is_some()),
             stopping: self.api.stopping(),

@@ -10,12 +10,12 @@ use super::{redirect::pause_before_redirect, routes, routes::GrpcRoute, status::
 use crate::{
     api::{ApiState, RemoteClient},
     config::MESSAGE_OVERHEAD_BYTES,
-    net::transport::{body::ResponseBody, upload::IncomingBody},
     takeover::{CallRoute, FORWARDED_HEADER, Takeover},
 };
 use bytes::Bytes;
 use cairn_client::TransportError;
 use cairn_core::RETRY_ELSEWHERE;
+use cairn_host::net::transport::{body::ResponseBody, upload::IncomingBody};
 use cairn_json::HEAD_BYTES;
 use cairn_proto::{
     errors,

@@ -21,8 +21,9 @@ use super::{
     status::{RESOURCE_EXHAUSTED, RpcStatus},
     writer::compress,
 };
-use crate::{
-    member::stages::{self, RequestStage, Stopwatch},
+use bytes::{Buf as _, BufMut as _, Bytes};
+use cairn_core::validate::TXN_TOTAL_FACTOR;
+use cairn_host::{
     memory::{MemoryPool, Reservation},
     net::transport::{
         body::ResponseBody,
@@ -31,9 +32,10 @@ use crate::{
         upload::IncomingBody,
     },
 };
-use bytes::{Buf as _, BufMut as _, Bytes};
-use cairn_core::validate::TXN_TOTAL_FACTOR;
-use cairn_member::internal::track_writes;
+use cairn_member::{
+    stages::{self, RequestStage, Stopwatch},
+    track_writes,
+};
 use cairn_proto::{
     errors,
     etcdserverpb::TxnRequest,

@@ -13,9 +13,9 @@ use super::{
     status::RpcStatus,
     watcher_memory::{NO_MEMORY, WatcherMemory},
 };
-use crate::process::failpoints::pass;
-use cairn_client::internal::outdated_stream_token;
-use cairn_member::internal::{MovableWatch, WatchEvent, WatchInput};
+use cairn_client::outdated_stream_token;
+use cairn_host::process::failpoints::pass;
+use cairn_member::{MovableWatch, WatchEvent, WatchInput};
 use cairn_proto::{
     etcdserverpb::{WatchRequest, watch_request::RequestUnion},
     serve::WatchResponse,

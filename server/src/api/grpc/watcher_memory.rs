@@ -5,7 +5,7 @@
 //! Holds     a watcher is reserved before it is created, and for as long as the hub keeps it.
 //! Never     creates or ends a watcher. It follows the requests and the responses of the stream.
 
-use crate::memory::{Account, MemoryPool, Reservation};
+use cairn_host::memory::{Account, MemoryPool, Reservation};
 use cairn_proto::{etcdserverpb::WatchCreateRequest, serve::WatchResponse};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -67,7 +67,7 @@ impl WatcherMemory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::memory::MemoryBudget;
+    use cairn_host::memory::MemoryBudget;
 
     #[test]
     fn a_watcher_has_its_memory_from_its_request_until_the_hub_drops_it() {

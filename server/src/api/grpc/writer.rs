@@ -10,13 +10,13 @@
 
 use super::message::{BATCH_BYTES, EncodedMessage, HEAD_BYTES, MessageEncoding, RawCodec, frame_header};
 use super::observed::StreamLoad;
-use crate::{
+use crate::telemetry::metrics::Metrics;
+use bytes::Bytes;
+use cairn_engine::HAS_DEBUG_ASSERTIONS;
+use cairn_host::{
     memory::{Account, MemoryPool, Reservation},
     net::transport::{body::WhenUnread, reply, response_memory::FREE_BYTES},
-    telemetry::metrics::Metrics,
 };
-use bytes::Bytes;
-use cairn_engine::internal::HAS_DEBUG_ASSERTIONS;
 use cairn_proto::{etcdserverpb::LeaseKeepAliveResponse, serve::WatchResponse};
 use futures_util::{
     FutureExt as _, StreamExt as _,

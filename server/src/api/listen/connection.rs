@@ -9,22 +9,27 @@ use crate::api::gate::{CallerCertificate, GatedConnection};
 use crate::api::{ApiState, ListenerRole, RemoteClient, Router, wait_until_true};
 use crate::config::{CONCURRENT_STREAMS_DEFAULT, DaemonOptions};
 use crate::enrollment::join;
-use crate::member::printable;
-use crate::net::stream::{MaybeTlsStream, RawSocket};
-use crate::net::transport::connection::ConnectionState;
-use crate::net::transport::slow_reader::until_abandoned;
-use crate::net::transport::{buckets, http1, protocol};
-use crate::process::protections;
-use crate::security::tls::accept;
-use crate::security::tls::accept::{AcceptedTls, HANDSHAKE_LIMIT};
-use crate::security::tls::gather::BatchingTlsStream;
-use crate::security::tls::handshake_error::HandshakeError;
-use cairn_host::internal::{Http2Acceptor, revocation_of};
-use cairn_host::net::dormant::Dormant;
+use cairn_host::{
+    net::{
+        dormant::Dormant,
+        stream::{MaybeTlsStream, RawSocket},
+        transport::{
+            buckets, connection::ConnectionState, http1, http2::Http2Acceptor, protocol,
+            slow_reader::until_abandoned,
+        },
+    },
+    process::protections,
+    security::tls::{
+        accept::{self, AcceptedTls, HANDSHAKE_LIMIT},
+        gather::BatchingTlsStream,
+        handshake_error::HandshakeError,
+        revocation_of,
+    },
+};
 use cairn_http2::budget::ListenerDebt;
 use cairn_http2::{KeepAlive, PREFACE, PingPolicy, RequestHead, Settings};
-use cairn_insight::{ShownCertificate, message};
-use cairn_member::internal::{CALLBACK_PREFACE, accept_callback};
+use cairn_insight::ShownCertificate;
+use cairn_member::{CALLBACK_PREFACE, accept_callback, printable};
 use futures_util::future::{BoxFuture, OptionFuture};
 use rustix::net::sockopt;
 use std::{io, net::SocketAddr, os::unix::net::UnixStream as StdUnixStream, sync::Arc, time::Duration};
@@ -281,7 +286,7 @@ fn describe_certificate(
     remote: &RemoteClient,
 ) -> ShownCertificate {
     let registry = api.running().map(|member| member.registry()).unwrap_or_default();
-    message!(ShownCertificate {
+    ShownCertificate {
         user: printable(&certificate.name),
         address: buckets::address(&remote.address).to_string(),
         key_id: certificate.key_id.clone(),
@@ -289,7 +294,8 @@ fn describe_certificate(
         not_before_s: certificate.not_before_s,
         not_after_s: certificate.not_after_s,
         is_of_machine: registry.keys.get(&certificate.key_id).is_some_and(|record| record.is_of_machine()),
-    })
+        ..Default::default()
+    }
 }
 
 async fn serve_http(

@@ -6,22 +6,21 @@
 //!           2. a socket file is never removed while a process still answers on it.
 //! Never     reads from a connection.
 
-pub use crate::compat::entry_points::bind_all;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::api_listen::*;
-
 mod connection;
 
 pub(crate) use connection::prepare_tcp;
 
 use crate::api::{ApiState, ListenerRole, wait_until_true};
 use crate::config::DaemonOptions;
-use crate::log::LogThrottle;
-use crate::net::inline::InlineTask;
-use crate::net::urls::{ListenAddress, ListenHost, ListenUrl};
+use cairn_host::{
+    log::LogThrottle,
+    net::{
+        inline::InlineTask,
+        urls::{ListenAddress, ListenHost, ListenUrl},
+    },
+};
 use cairn_http2::budget::ListenerDebt;
-use cairn_member::internal::CallbackQueue;
+use cairn_member::CallbackQueue;
 use connection::AcceptedSocket;
 use rustix::{io::Errno, net::sockopt};
 use std::{
@@ -96,7 +95,7 @@ impl Drop for UnixFile {
 pub struct ListenError(String);
 
 /// Binds every listener of the configuration, peers first.
-pub(crate) fn bind_listeners(options: &DaemonOptions) -> Result<Vec<Listener>, ListenError> {
+pub fn bind_listeners(options: &DaemonOptions) -> Result<Vec<Listener>, ListenError> {
     let client =
         if options.listen_client_http.is_empty() { ListenerRole::Client } else { ListenerRole::ClientGrpc };
     let groups = [
@@ -329,12 +328,12 @@ mod tests {
     use super::*;
     use crate::{
         config::{
-            Config, LogConfig, LogOutput,
+            DaemonOptions, LogConfig, LogOutput,
             raw::{Invocation, RawConfig},
         },
-        log::{Log, LogLevel},
         telemetry::metrics::Metrics,
     };
+    use cairn_host::log::{Log, LogLevel};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::{net::TcpStream, time::timeout};
 
@@ -363,7 +362,7 @@ mod tests {
         let Ok(Invocation::Serve(given)) = RawConfig::read(&[], std::iter::empty()) else {
             panic!("no flags")
         };
-        let (config, _) = Config::new(&given).expect("the defaults are served");
+        let (config, _) = DaemonOptions::new(&given).expect("the defaults are served");
         let api = Arc::new(ApiState::new(config, log, Arc::new(Metrics::new(false))));
         let url = "http://127.0.0.1:0".parse::<ListenUrl>().expect("a URL");
         let listener = bind(ListenerRole::Client, &url, false).expect("a port");

@@ -17,10 +17,9 @@ use super::{
     upload::{self, RequestBody},
     websocket,
 };
-use crate::net::transport::upload::IncomingBody;
-use crate::{
-    api::{ApiState, ListenerRole, RemoteClient},
-    net::transport::{body::ResponseBody, connection::ConnectionState, slow_reader::waits_for_client},
+use crate::api::{ApiState, ListenerRole, RemoteClient};
+use cairn_host::net::transport::{
+    body::ResponseBody, connection::ConnectionState, slow_reader::waits_for_client, upload::IncomingBody,
 };
 use cairn_proto::policy::Route;
 use http::{Method, Request, Response, StatusCode, header};

@@ -16,7 +16,7 @@ use super::{
     text_response,
     upload::RequestBody,
 };
-use crate::net::transport::{body::ResponseBody, response_memory::FREE_BYTES};
+use cairn_host::net::transport::{body::ResponseBody, response_memory::FREE_BYTES};
 use cairn_json::{
     JsonPrinter,
     routes::{self, GatewayRoute},

@@ -10,13 +10,12 @@ pub use crate::telemetry::health::HealthCheck;
 use crate::{
     api::ApiState,
     enrollment::listed_clusters::ListConflict,
-    member::{Caller, DiskShortage, HungWrite, Member},
-    net::transport::body::ResponseBody,
     telemetry::health::{self, HealthProbe},
 };
 use bytes::Bytes;
-use cairn_core::internal::Health;
-use cairn_member::internal::{depends_on_callbacks, has_stopped_committing, member_health};
+use cairn_core::replica::Health;
+use cairn_host::net::transport::body::ResponseBody;
+use cairn_member::{Caller, DiskShortage, HungWrite, Member};
 use cairn_proto::{
     errors::WireError,
     etcdserverpb::{AlarmType, RangeRequest},
@@ -24,9 +23,6 @@ use cairn_proto::{
 use http::{Response, StatusCode, header};
 use std::time::Duration;
 use tokio::time::timeout;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::api_web_health::*;
 
 /// The checks that etcd has too.
 pub const CHECKS: [HealthCheck; 5] = *health::CHECKS.first_chunk().expect("they come first");
@@ -130,11 +126,11 @@ fn check_listed_members(api: &ApiState) -> Result<(), ListConflict> {
 /// Reads at most one key, without its value.
 async fn read(member: &Member, serializable: bool) -> Result<(), ProbeError> {
     // A short stall only delays the read. Without a leader it waits too, as in etcd.
-    let health = member_health(member);
+    let health = member.health();
     if !serializable && health.is_left_behind() {
         return Err(ProbeError::Unhealthy(health));
     }
-    if !serializable && has_stopped_committing(member) {
+    if !serializable && member.has_stopped_committing() {
         return Err(ProbeError::CommitsStalled);
     }
     let zero = Bytes::from_static(b"\0");
@@ -213,7 +209,7 @@ async fn probe(api: &ApiState, member: &Member, probe: HealthProbe) -> Result<()
         HealthProbe::SerializableRead => read(member, true).await,
         HealthProbe::LinearizableRead => {
             check_listed_members(api)?;
-            if depends_on_callbacks(member) {
+            if member.depends_on_callbacks() {
                 return Err(ProbeError::NotDialable);
             }
             // A single member can serve this read without its disk, even if the disk hangs. So a hanging write fails

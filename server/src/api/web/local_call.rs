@@ -10,11 +10,12 @@
 //! Never     opens a connection.
 
 use super::{call_limiter::CallPermit, requests::PaidRequest, text::CountedText, upload::reserve};
-use crate::{
-    api::{
-        ApiState, RemoteClient,
-        grpc::{self, MessageCost, PrepaidMemory},
-    },
+use crate::api::{
+    ApiState, RemoteClient,
+    grpc::{self, MessageCost, PrepaidMemory},
+};
+use bytes::Bytes;
+use cairn_host::{
     memory::{Account, MemoryPool, Reservation},
     net::transport::{
         body::{ResponseBody, WhenUnread},
@@ -24,7 +25,6 @@ use crate::{
         upload::IncomingBody,
     },
 };
-use bytes::Bytes;
 use cairn_json::HEAD_BYTES;
 use cairn_proto::{
     methods::MethodKind,

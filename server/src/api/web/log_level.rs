@@ -6,7 +6,8 @@
 //! Never     stores the level: the next start takes `--log-level` again.
 
 use super::{error, gateway::http_status, routes::RouteCaller, upload::RequestBody, wrong_method};
-use crate::{api::ApiState, log::LogLevel, net::transport::body::ResponseBody};
+use crate::api::ApiState;
+use cairn_host::{log::LogLevel, net::transport::body::ResponseBody};
 use http::{Method, Request, Response, StatusCode};
 use tonic::Status;
 

@@ -27,16 +27,18 @@ pub(super) use call_limiter::HttpCallLimiter;
 pub(super) use console::ConsoleSessions;
 
 use super::{ApiState, ListenerRole, RemoteClient};
-use crate::telemetry::metrics::{render_clients, render_limits};
 use crate::{
     ETCD_VERSION,
     config::AllowList,
+    telemetry::metrics::{render_clients, render_limits},
+};
+use cairn_core::Version;
+use cairn_host::{
     log,
-    member::peers::members::{CLUSTER_ID, records},
     memory::Account,
     net::transport::{body::ResponseBody, path},
 };
-use cairn_core::Version;
+use cairn_member::peer_client::members::{CLUSTER_ID, records};
 use cairn_proto::{
     errors,
     etcdserverpb::MemberListRequest,

@@ -15,10 +15,12 @@ use super::{
 use crate::{
     api::{ApiState, grpc::MessageCost},
     config::MESSAGE_OVERHEAD_BYTES,
+};
+use bytes::{Buf as _, Bytes};
+use cairn_host::{
     memory::{Account, MemoryPool, Reservation},
     net::transport::{stall::StallTimer, upload::IncomingBody},
 };
-use bytes::{Buf as _, Bytes};
 use cairn_json::{HEAD_BYTES, JsonSplitter, routes::GatewayRoute};
 use prost::Message;
 use std::future::poll_fn;

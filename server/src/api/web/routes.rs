@@ -12,8 +12,8 @@ use crate::{
         grpc::{auth, status::RpcStatus},
     },
     audit::RouteRequest,
-    net::transport::path::cleaned,
 };
+use cairn_host::net::transport::path::cleaned;
 use cairn_proto::{
     errors,
     methods::Permission,

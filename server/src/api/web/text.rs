@@ -7,14 +7,14 @@
 //!           2. a connection that holds nothing gets a page at once, so that metrics can show a full budget.
 //! Never     interprets the text.
 
-use crate::{
+use bytes::Bytes;
+use cairn_host::{
     memory::{Account, MemoryPool},
     net::transport::{
         body::{ResponseBody, WhenUnread},
         response_memory::FREE_BYTES,
     },
 };
-use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use http::Response;
 use http_body::{Body as _, Frame};

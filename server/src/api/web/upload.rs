@@ -7,11 +7,11 @@
 //!              reset while the client sends, and curl loses the response.
 //! Never     interprets a body.
 
-use crate::{
+use bytes::{Buf, Bytes};
+use cairn_host::{
     memory::{Account, MemoryPool, Reservation},
     net::transport::{stall::StallTimer, upload::IncomingBody},
 };
-use bytes::{Buf, Bytes};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use std::{future::poll_fn, task::Poll, time::Duration};

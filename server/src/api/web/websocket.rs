@@ -15,10 +15,12 @@ use super::{
     text::CountedText,
     upload::RequestBody,
 };
-use crate::net::transport::{body::ResponseBody, connection::ConnectionState, slow_reader::until_abandoned};
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
+use cairn_host::net::transport::{
+    body::ResponseBody, connection::ConnectionState, slow_reader::until_abandoned,
+};
 use cairn_json::routes::{self, GatewayRoute};
 use cairn_proto::methods::MethodKind;
 use futures_util::{Stream, TryStreamExt as _, stream};

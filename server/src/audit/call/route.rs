@@ -9,8 +9,8 @@ use crate::{
     audit::{AuditLog, timestamp},
     telemetry::metrics::CODES,
 };
-use cairn_insight::{audit::AuditLine, message};
-use cairn_member::internal::AuditLevel;
+use cairn_insight::audit::AuditLine;
+use cairn_member::AuditLevel;
 use cairn_proto::{
     errors,
     policy::{Audit, Route},
@@ -45,13 +45,14 @@ impl AuditLog {
         if !is_always_logged && self.levels().default < AuditLevel::All {
             return;
         }
-        self.push(&message!(AuditLine<'_> {
+        self.push(&AuditLine {
             time: timestamp().into(),
             user: request.user.unwrap_or_default().into(),
             address: request.address.into(),
             method: format!("Route/{:?}", request.route).into(),
             target: request.target.map(Into::into),
             result: CODES.get(request.code as usize).copied().unwrap_or("Unknown").into(),
-        }));
+            ..Default::default()
+        });
     }
 }

@@ -12,18 +12,20 @@
 //! Never     prints.
 
 use super::revoked::RevocationList;
-use crate::{
-    config::encoding,
-    security::pki::params::{self, unusable},
-    security::tls::{
+use crate::config::encoding;
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use cairn_host::security::{
+    pki::params::{self, unusable},
+    tls::{
         load::{TlsError, certificates},
         self_signed::put,
-        x509::{self, CertificateInfo, DAY_S, KeyPurposes},
     },
 };
-use base64::{Engine as _, engine::general_purpose::STANDARD};
 use cairn_syntax::UnknownName;
-use cairn_tls::internal::explain_unusable_private_key;
+use cairn_tls::{
+    explain_unusable_private_key,
+    x509::{self, CertificateInfo, DAY_S, KeyPurposes},
+};
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair};
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use std::{

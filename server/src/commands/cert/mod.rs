@@ -10,8 +10,8 @@ mod authority;
 mod revoked;
 mod secrets;
 
-use crate::security::tls::load::TlsError;
 use authority::{CertificateAuthority, CertificatePurpose, StoredCertificate, paths};
+use cairn_host::security::tls::load::TlsError;
 use cairn_syntax::parse_list;
 use rustls::pki_types::ServerName;
 use secrets::{ReleaseSecrets, SecretsError};
@@ -20,9 +20,6 @@ use std::{
     fmt::Write as _,
     path::{Path, PathBuf},
 };
-
-#[doc(hidden)]
-pub use crate::compat::aliases::commands_cert::*;
 
 const USAGE: &str = "\
 Usage: cairn cert init   [--dir=certs] [--name=NAME] [--days=3650]
@@ -259,7 +256,7 @@ fn host_advice(text: &str) -> String {
 
 fn execute(options: &CertOptions) -> Result<String, CertError> {
     let CertOptions { command, dir, days, json } = options;
-    if dir.join(crate::security::pki::SETTINGS_FILE).exists() {
+    if dir.join(cairn_host::security::pki::SETTINGS_FILE).exists() {
         if matches!(command, CertCommand::Rotate { .. } | CertCommand::Revoke { .. }) {
             return Err(TlsError::Unusable(format!("{}: {OF_MEMBER}", dir.display())).into());
         }
@@ -441,9 +438,7 @@ mod tests {
 
     /// Counts the revoked certificates in a directory's CRL, which `--client-crl-file` reads.
     fn revoked(dir: &Path) -> usize {
-        crate::security::tls::x509::revoked(&fs::read(dir.join("ca.crl")).expect("there"))
-            .expect("a list")
-            .len()
+        cairn_tls::x509::revoked(&fs::read(dir.join("ca.crl")).expect("there")).expect("a list").len()
     }
 
     #[test]

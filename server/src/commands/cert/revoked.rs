@@ -5,11 +5,11 @@
 //! Holds     a revoked certificate stays revoked. CRLs of other CAs in the file stay as they are.
 //! Never     decides which certificates to revoke.
 
-use crate::security::tls::{
+use cairn_host::security::tls::{
     load::{NOT_REVOCATION_LISTS, TlsError},
     self_signed::put,
-    x509,
 };
+use cairn_tls::x509;
 use rcgen::{CertificateRevocationListParams, Issuer, KeyIdMethod, KeyPair, RevokedCertParams, SerialNumber};
 use std::{
     collections::BTreeMap,

@@ -9,15 +9,13 @@
 //! Never     writes a key to a file or to its output.
 
 use super::authority::CertificatePurpose;
-use crate::{
-    kubernetes::{ApplyMode, KubernetesError, ObjectPath},
-    security::pki::params::{self, unusable},
-    security::tls::{
-        load::TlsError,
-        x509::{self, CertificateInfo, DAY_S},
-    },
-};
+use crate::kubernetes::{ApplyMode, KubernetesError, ObjectPath};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use cairn_host::security::{
+    pki::params::{self, unusable},
+    tls::load::TlsError,
+};
+use cairn_tls::x509::{self, CertificateInfo, DAY_S};
 use rcgen::{Issuer, KeyPair};
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use serde_json::{Value, json};
@@ -81,7 +79,7 @@ struct ReleaseCa {
 impl ReleaseSecrets {
     /// Runs until a signal ends the process, or a check fails. The kubelet then restarts it, and shows the failure.
     pub fn keep_current(&self, days: u32) -> Result<Infallible, SecretsError> {
-        crate::process::signals::end_while_starting()?;
+        cairn_host::process::signals::end_while_starting()?;
         tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
             let mut retries = 0;
             loop {

@@ -7,10 +7,10 @@
 //! Never     falls back to other endpoints when those from DNS fail the check.
 
 use super::{ProxyStartError, flags::CommonFlags, refused};
-use crate::{
-    config::discovery::SrvDomain,
-    daemon::discovery::srv,
-    member::peers::dialer::{ConnectError, PeerDialer},
+use crate::{config::discovery::SrvDomain, daemon::discovery::srv};
+use cairn_client::Endpoint;
+use cairn_host::{
+    dns::resolve,
     net::urls::PeerUrl,
     security::tls::{
         self, DialTls,
@@ -18,8 +18,7 @@ use crate::{
         settings::{AllowedSubjects, DialTlsSettings, ServerTrust, TlsProtocol},
     },
 };
-use cairn_client::Endpoint;
-use cairn_host::internal::resolve;
+use cairn_member::transport::dialer::{ConnectError, PeerDialer};
 use cairn_proxy::tcp::GatewayTarget;
 use futures_util::future::join_all;
 use std::{

@@ -11,23 +11,32 @@ use super::{
     flags::{GrpcProxyFlags, ListenerFlags, UpstreamFlags},
     metered, refused,
 };
-use crate::log::json;
-use crate::member::peers::dialer::{ConnectError, PeerDialer};
-use crate::memory::{self, Account, MemoryBudget};
-use crate::net::stream::{MaybeTlsStream, RawSocket};
-use crate::net::transport::body::ResponseBody;
-use crate::net::transport::connection::ConnectionState;
-use crate::net::transport::slow_reader::until_abandoned;
-use crate::net::transport::upload::IncomingBody;
-use crate::net::transport::{http1, http2, path, protocol};
-use crate::net::urls::PeerUrl;
-use crate::security::tls::gather::BatchingTlsStream;
-use crate::security::tls::settings::{AllowedSubjects, DialTlsSettings, ServerTrust};
-use crate::security::tls::{DialTls, ListenerTls, TlsSource as _, self_signed, settings};
-use crate::telemetry::metrics::render_clients;
-use crate::{config, security::tls};
-use cairn_host::internal::Http2Acceptor;
+use crate::{config, telemetry::metrics::render_clients};
+use cairn_host::{
+    log::json,
+    memory::{self, Account, MemoryBudget},
+    net::{
+        stream::{MaybeTlsStream, RawSocket},
+        transport::{
+            body::ResponseBody,
+            connection::ConnectionState,
+            http1,
+            http2::{self, Http2Acceptor},
+            path, protocol,
+            slow_reader::until_abandoned,
+            upload::IncomingBody,
+        },
+        urls::PeerUrl,
+    },
+    security::tls::{
+        self, DialTls, ListenerTls, TlsSource as _,
+        gather::BatchingTlsStream,
+        self_signed,
+        settings::{self, AllowedSubjects, DialTlsSettings, ServerTrust},
+    },
+};
 use cairn_http2::{KeepAlive, PREFACE, PingPolicy, RequestHead};
+use cairn_member::transport::dialer::{ConnectError, PeerDialer};
 use cairn_proto::policy::Rpc;
 use cairn_proxy::{DialSettings, Proxy, ProxyRegistration, ProxySettings};
 use futures_util::FutureExt as _;

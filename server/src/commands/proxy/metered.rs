@@ -7,7 +7,8 @@
 //!           3. a call reserves for its request first and for its response second, and never waits in the other order.
 //! Never     decodes a message.
 
-use crate::{
+use bytes::Bytes;
+use cairn_host::{
     memory::{Account, MemoryPool, Reservation},
     net::transport::{
         body::{ResponseBody, WhenUnread},
@@ -16,7 +17,6 @@ use crate::{
         upload::IncomingBody,
     },
 };
-use bytes::Bytes;
 use cairn_json::HEAD_BYTES;
 use cairn_proto::{
     methods::MethodKind,

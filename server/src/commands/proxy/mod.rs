@@ -10,19 +10,17 @@ mod flags;
 mod grpc;
 mod metered;
 
-use crate::{
-    api::listen,
-    daemon::failure::report_failure,
+use crate::{api::listen, daemon::failure::report_failure, telemetry::metrics};
+use cairn_host::{
+    dns::resolve,
     log::{Log, LogLevel, json},
-    member::peers::dialer::PeerDialer,
     memory::{Account, MemoryBudget, default_budget_bytes},
-    process::exit::{DaemonExit, ExitStatus},
-    process::rlimits,
-    process::signals,
-    process::systemd,
-    telemetry::metrics,
+    process::{
+        exit::{DaemonExit, ExitStatus},
+        rlimits, signals, systemd,
+    },
 };
-use cairn_host::internal::resolve;
+use cairn_member::transport::dialer::PeerDialer;
 use cairn_proxy::{MemberConnection, MemoryShare, ProxyHost, tcp::TcpGateway};
 use flags::ProxyCommand;
 use futures_util::future::BoxFuture;

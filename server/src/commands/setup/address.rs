@@ -8,7 +8,7 @@ use super::{
     error::SetupError,
     flags::{self, MemberFlags},
 };
-use crate::security::pki::MemberAddress;
+use cairn_host::security::pki::MemberAddress;
 use std::{
     fs,
     io::{self, IsTerminal as _},

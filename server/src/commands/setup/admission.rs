@@ -21,18 +21,18 @@ use crate::enrollment::{
     membership::now_s,
     replacement::write_proofs,
 };
-use crate::member::peers::{
-    http::request_peer,
-    members::{CLUSTER_ID, MEMBERS},
-};
-use crate::security::pki::{
+use bytes::Bytes;
+use cairn_client::race;
+use cairn_host::security::pki::{
     MemberAddress, PkiSettings, host_and_port,
     renewal::{OwnCertificate, id_of, new_key},
     token::{JoinRefusal, JoinToken, random_secret},
 };
-use bytes::Bytes;
-use cairn_client::race;
-use cairn_member::internal::ClusterOrigin;
+use cairn_member::{
+    ClusterOrigin,
+    peer_client::members::{CLUSTER_ID, MEMBERS},
+    transport::http::request_peer,
+};
 use http::{Method, StatusCode};
 use rcgen::KeyPair;
 use std::time::{Duration, Instant};

@@ -10,7 +10,7 @@ use super::{
     source::{Source, cairnctl},
     stores::NO_ENTRY,
 };
-use cairn_member::internal::ClusterOrigin;
+use cairn_member::ClusterOrigin;
 use serde::Deserialize;
 use std::{
     collections::BTreeMap,

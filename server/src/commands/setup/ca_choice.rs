@@ -8,11 +8,9 @@
 //! Never     writes a file.
 
 use super::error::SetupError;
-use crate::{
-    enrollment::ca_chain,
-    security::pki::{PkiDir, authority::Authority},
-};
+use crate::enrollment::ca_chain;
 use cairn_core::registry::AuthorityRecord;
+use cairn_host::security::pki::{PkiDir, authority::Authority};
 use std::collections::BTreeMap;
 
 /// What the old stores on this machine know of rotations.
@@ -151,7 +149,6 @@ fn decide(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cairn_insight::message;
 
     /// Each name has the ids of CAs, with `+` between them. The CA `later` has followed `present`.
     fn outcome(local: Option<&str>, saved: &[&str], is_copy: bool) -> String {
@@ -162,7 +159,8 @@ mod tests {
             is_outdated: false,
             is_aborted: id.ends_with("aborted"),
         };
-        let recorded = message!(AuthorityRecord { id: "present".into(), dropped: vec!["dropped".into()] });
+        let recorded =
+            AuthorityRecord { id: "present".into(), dropped: vec!["dropped".into()], ..Default::default() };
         let saved = saved.iter().map(|id| held(id)).collect();
         format!("{:?}", decide(Some(&recorded), local.map(held), saved, is_copy))
     }

@@ -6,21 +6,19 @@
 //! Never     removes a member.
 
 use super::{error::SetupError, service::MemberService};
-use crate::{
-    api::gate::is_certificate_refusal,
-    member::peers::dialer::PeerDialer,
-    security::{
-        pki::{PkiDir, token::random_secret},
-        tls::{
-            DialTls,
-            load::TlsError,
-            settings::{AllowedSubjects, DialTlsSettings, ServerTrust, TlsProtocol},
-        },
-    },
-};
+use crate::api::gate::is_certificate_refusal;
 use cairn_client::{Channel, ConnectionOptions, Endpoint};
 use cairn_core::RpcError;
-use cairn_insight::{SettingsRequest, message, settings_client::SettingsClient};
+use cairn_host::security::{
+    pki::{PkiDir, token::random_secret},
+    tls::{
+        DialTls,
+        load::TlsError,
+        settings::{AllowedSubjects, DialTlsSettings, ServerTrust, TlsProtocol},
+    },
+};
+use cairn_insight::{SettingsRequest, settings_client::SettingsClient};
+use cairn_member::transport::dialer::PeerDialer;
 use cairn_proto::{
     errors,
     etcdserverpb::{
@@ -185,7 +183,7 @@ impl ClusterClient {
         values: SettingValues,
         is_automatic: bool,
     ) -> Result<SettingValues, SetupError> {
-        let request = message!(SettingsRequest { values, is_automatic });
+        let request = SettingsRequest { values, is_automatic };
         let change =
             async || match SettingsClient::new(self.channel.clone()).change_settings(request.clone()).await {
                 Ok(response) => Ok(Ok(response.into_inner().values)),

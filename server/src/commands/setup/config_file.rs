@@ -7,11 +7,9 @@
 //! Never     leaves a partly written file.
 
 use super::{error::SetupError, settings::RETENTION_DEFAULT};
-use crate::{
-    config::encoding,
-    security::pki::{MemberAddress, PkiDir, host_and_port},
-};
-use cairn_engine::internal::{FileAccess, ReplaceOptions, replace_file};
+use crate::config::encoding;
+use cairn_engine::io::{FileAccess, ReplaceOptions, replace_file};
+use cairn_host::security::pki::{MemberAddress, PkiDir, host_and_port};
 use std::{
     fs, io,
     net::IpAddr,

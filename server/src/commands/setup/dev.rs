@@ -11,7 +11,8 @@ use super::{
     flags::DEV_MEMBER_COMMAND,
     service::log_tail,
 };
-use crate::{member::peers::dialer::PeerDialer, process::signals};
+use cairn_host::process::signals;
+use cairn_member::transport::dialer::PeerDialer;
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 use serde_json::json;
 use std::{

@@ -5,7 +5,7 @@
 //! Never     includes a token.
 
 use crate::enrollment::join::JoinError;
-use crate::security::{pki::token::MistypedToken, tls::load::TlsError};
+use cairn_host::security::{pki::token::MistypedToken, tls::load::TlsError};
 use std::{fmt::Display, io, path::PathBuf};
 
 const CONTINUES: &str = "Remove the cause, and run the same command again. It continues from here.";

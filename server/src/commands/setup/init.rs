@@ -23,8 +23,7 @@ use super::{
     summary, trust,
 };
 use crate::enrollment::replacement::{PROOFS_MAX, ReplacementProof, read_proofs_except, write_proofs};
-use crate::security::pki::{MemberAddress, PkiSettings, SETTINGS_FILE};
-use cairn_host::internal::is_ca_key_missing;
+use cairn_host::security::pki::{MemberAddress, PkiSettings, SETTINGS_FILE, is_ca_key_missing};
 use cairn_insight::text::{listed, shell_word};
 use std::{fs::File, os::unix::process::CommandExt as _};
 

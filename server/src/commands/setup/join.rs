@@ -16,11 +16,9 @@ use super::{
     relocate::relocate,
     settings, summary,
 };
-use crate::{
-    config::encoding,
-    security::pki::{MemberAddress, PkiSettings, token::JoinToken},
-};
-use cairn_member::internal::ClusterSetting;
+use crate::config::encoding;
+use cairn_host::security::pki::{MemberAddress, PkiSettings, token::JoinToken};
+use cairn_member::ClusterSetting;
 use cairn_proto::etcdserverpb as pb;
 use indicatif::{ProgressBar, ProgressStyle};
 use std::{fs, io, os::unix::fs::MetadataExt as _, path::Path, time::Instant};

@@ -14,19 +14,19 @@ use super::{
     flags::{MachineFlags, MemberFlags},
     service::{CONFIG_FILE, MemberService},
 };
-use crate::{
-    config::{
-        DaemonOptions,
-        raw::{Invocation, RawConfig},
-    },
-    member::peers::{dialer::PeerDialer, members::fetch_members},
-    security::{
-        pki::{MemberAddress, PkiDir, PkiSettings},
-        tls::{DialTls, x509::unix_seconds},
-    },
+use crate::config::{
+    DaemonOptions,
+    raw::{Invocation, RawConfig},
 };
-use cairn_member::internal::{MemberOptions, offline};
+use cairn_host::security::{
+    pki::{MemberAddress, PkiDir, PkiSettings},
+    tls::DialTls,
+};
+use cairn_member::{
+    MemberOptions, offline, peer_client::members::fetch_members, transport::dialer::PeerDialer,
+};
 use cairn_proto::etcdserverpb as pb;
+use cairn_tls::x509::unix_seconds;
 use std::{
     fs::{self, DirBuilder, File, TryLockError},
     os::unix::fs::DirBuilderExt as _,

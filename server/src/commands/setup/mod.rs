@@ -29,7 +29,7 @@ mod summary;
 mod tokens;
 mod trust;
 
-use crate::process::exit::ExitStatus;
+use cairn_host::process::exit::ExitStatus;
 use clap::Parser as _;
 use error::SetupError;
 use flags::SetupCommand;

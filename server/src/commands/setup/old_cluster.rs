@@ -11,15 +11,13 @@ use super::{
     source::Source,
     stores::{self, StoreIdentity},
 };
-use crate::{
-    enrollment::former_members::{FORMER_MEMBERS_FILE, FormerMember, FormerMembers, recorded_peer_urls},
-    member::peers::members::fetch_members,
-    security::pki::PkiDir,
+use crate::enrollment::former_members::{
+    FORMER_MEMBERS_FILE, FormerMember, FormerMembers, recorded_peer_urls,
 };
 use cairn_client::race;
 use cairn_core::{etcd::EtcdDatabase, registry::Registry, state::members::peer_urls_of};
-use cairn_host::net::urls::PeerUrl;
-use cairn_member::internal::offline;
+use cairn_host::{net::urls::PeerUrl, security::pki::PkiDir};
+use cairn_member::{offline, peer_client::members::fetch_members};
 use cairn_proto::membershippb::Member;
 use futures_util::future::join_all;
 use std::{

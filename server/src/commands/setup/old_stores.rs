@@ -10,7 +10,7 @@ use super::{
     stores::{EMPTY_REVISION, StoreIdentity},
 };
 use crate::enrollment::ca_chain;
-use cairn_core::{internal::rotated_out, registry::Registry};
+use cairn_core::registry::{Registry, rotated_out};
 use std::{
     collections::BTreeMap,
     fs,

@@ -21,10 +21,12 @@ use super::{
     stores::{self, EMPTY_REVISION, StoreIdentity},
     trust,
 };
-use crate::security::pki::{MemberAddress, PkiDir};
-use cairn_core::{internal::REPLACED_FILE, registry::Registry};
-use cairn_host::internal::SKIPPED_REVISIONS;
-use cairn_member::internal::ClusterOrigin;
+use cairn_core::registry::{REPLACED_FILE, Registry};
+use cairn_host::{
+    process::SKIPPED_REVISIONS,
+    security::pki::{MemberAddress, PkiDir},
+};
+use cairn_member::ClusterOrigin;
 use serde::{Deserialize, Serialize};
 use std::{
     fs::{self, File},

@@ -13,9 +13,11 @@ use super::{
     error::SetupError,
     machine::Machine,
 };
-use crate::security::pki::{MemberAddress, host_and_port};
 use cairn_client::race;
-use cairn_host::internal::resolve;
+use cairn_host::{
+    dns::resolve,
+    security::pki::{MemberAddress, host_and_port},
+};
 use std::time::Duration;
 use tokio::{net::TcpListener, time::timeout};
 

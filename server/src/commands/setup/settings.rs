@@ -6,7 +6,7 @@
 //! Never     replaces a value that an operator has chosen.
 
 use super::{cluster::ClusterClient, config_file::ConfigFile, error::SetupError, machine::Machine};
-use cairn_member::internal::{ClusterOrigin, ClusterSetting};
+use cairn_member::{ClusterOrigin, ClusterSetting};
 use cairn_syntax::format_size;
 use std::collections::BTreeMap;
 

@@ -5,10 +5,9 @@
 //! Never     reads or changes a source itself.
 
 use super::{error::SetupError, flags::SourceFlags};
-use crate::security::pki::PkiDir;
 use cairn_core::repair::store_file;
-use cairn_host::internal::SKIPPED_REVISIONS;
-use cairn_takeover::internal::resolve_data_dir;
+use cairn_host::{process::SKIPPED_REVISIONS, security::pki::PkiDir};
+use cairn_takeover::resolve_data_dir;
 use std::{
     ffi::OsString,
     path::{Path, PathBuf},

@@ -7,11 +7,10 @@
 
 use super::{error::SetupError, source::cairnctl};
 use cairn_core::{
-    internal::CLUSTER_ID,
     registry::Registry,
     repair::{recorded_members, store_file},
     replay::replay,
-    state::stored_registry,
+    state::{CLUSTER_ID, stored_registry},
 };
 use cairn_engine::{
     View,
@@ -19,7 +18,7 @@ use cairn_engine::{
     io::{StdVfs, Vfs},
     wal::{LogBase, LogInspector, LogPart},
 };
-use cairn_member::internal::ClusterOrigin;
+use cairn_member::ClusterOrigin;
 use cairn_mvcc::{InspectedStore, SCHEMA, SmallTree};
 use cairn_proto::membershippb::Member;
 use serde_json::Value;

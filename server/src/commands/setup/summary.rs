@@ -14,7 +14,7 @@ use super::{
     service::{MemberService, output},
     source::cairnctl,
 };
-use crate::security::pki::{PkiDir, host_and_port};
+use cairn_host::security::pki::{PkiDir, host_and_port};
 use cairn_insight::text::{counted, span};
 use cairn_proto::etcdserverpb as pb;
 use serde_json::{Value, json};

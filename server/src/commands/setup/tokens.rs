@@ -6,7 +6,7 @@
 //! Never     asks the cluster: each member has its own tokens.
 
 use super::{error::SetupError, flags::TokenFlags, machine::Machine, summary};
-use crate::security::pki::token::{JoinToken, TokenStatus};
+use cairn_host::security::pki::token::{JoinToken, TokenStatus};
 use cairn_insight::text::counted;
 use serde_json::json;
 

@@ -6,12 +6,9 @@
 //! Never     decides what is newer: `cairn_core::registry` does.
 
 use super::{error::SetupError, old_stores::OldStores, stores::StoreIdentity};
-use crate::security::pki::{PkiDir, authority::NEW_MARK_FILE};
-use cairn_core::{
-    internal::{inherit_trust, write_registry},
-    registry::{Registry, Revocation},
-};
+use cairn_core::registry::{Registry, Revocation, inherit_trust, write_registry};
 use cairn_engine::{Db, Options, format::slot::SLOTS};
+use cairn_host::security::pki::{PkiDir, authority::NEW_MARK_FILE};
 use cairn_insight::text::shell_word;
 use cairn_mvcc::{SCHEMA, Store};
 use std::{error::Error, io, path::Path};

@@ -12,11 +12,8 @@ pub mod srv;
 
 pub use crate::config::discovery::DiscoveryMethod;
 use crate::config::{ConfigError, DaemonOptions, parse_members};
-use cairn_host::internal::run_blocking;
+use cairn_host::run_blocking;
 use tracing::warn;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::daemon_discovery::*;
 
 /// Why the members cannot be found, or cannot bootstrap a cluster.
 #[derive(Debug, thiserror::Error)]

@@ -7,25 +7,20 @@
 //!           3. an entry is only ever read as a list of URLs, because anyone may have written it.
 //! Never     removes an entry from the registry: a token is good for one cluster.
 
+use crate::config::DaemonOptions;
 pub use crate::config::discovery::{DiscoveryService, Password};
-use crate::{
-    config::DaemonOptions,
-    member::{MemberId, peers::dialer::PeerDialer},
-    security::tls::{DialTls, load::TlsError},
-};
 use backon::{ExponentialBuilder, Retryable as _};
 use bytes::Bytes;
 use cairn_client::{
     Channel, ConnectionOptions, Credentials, Dialer, Endpoint, EndpointEvent, Io, ResumingWatcher,
 };
+use cairn_host::security::tls::{DialTls, load::TlsError};
+use cairn_member::{MemberId, transport::dialer::PeerDialer};
 use cairn_proto::etcdserverpb::{self as pb, kv_client::KvClient};
 use futures_util::future::BoxFuture;
 use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration};
 use tonic::Status;
 use tracing::{info, warn};
-
-#[doc(hidden)]
-pub use crate::compat::aliases::daemon_discovery_service::*;
 
 /// Why this member cannot register.
 #[derive(Debug, thiserror::Error)]

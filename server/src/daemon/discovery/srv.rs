@@ -6,9 +6,9 @@
 //!           ids that are made from them (ID-1).
 //! Never     uses an answer as a member's address: a dial resolves the name again.
 
+use crate::config::DaemonOptions;
 pub use crate::config::discovery::SrvDomain;
-use crate::{config::DaemonOptions, net::urls::PeerUrl};
-use cairn_host::internal::resolve;
+use cairn_host::{dns::resolve, net::urls::PeerUrl};
 use cairn_proxy::tcp::GatewayTarget;
 use hickory_resolver::{
     TokioResolver,
@@ -18,9 +18,6 @@ use hickory_resolver::{
 };
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 use tracing::{info, warn};
-
-#[doc(hidden)]
-pub use crate::compat::aliases::daemon_discovery_srv::*;
 
 /// Why DNS gives no list of members.
 #[derive(Debug, thiserror::Error)]

@@ -13,18 +13,18 @@
 use crate::{
     api::gate::CallerCertificate,
     enrollment::former_members::{FormerMember, FormerMembers, recorded_peer_urls},
-    member::Member,
-    member::peers::{dialer::PeerDialer, members::fetch_members},
+};
+use cairn_client::race;
+use cairn_core::{registry::Revocation, state::members::peer_urls_of};
+use cairn_host::{
+    net::urls::PeerUrl,
     security::tls::{
         DialTls,
         dial::dial,
         settings::{DialTlsSettings, ServerTrust},
     },
 };
-use cairn_client::race;
-use cairn_core::{registry::Revocation, state::members::peer_urls_of};
-use cairn_host::net::urls::PeerUrl;
-use cairn_member::internal::{current_settings, dialer_of, leader_id, note_other_cluster};
+use cairn_member::{Member, peer_client::members::fetch_members, transport::dialer::PeerDialer};
 use futures_util::future::join_all;
 use std::{convert::Infallible, sync::Arc, time::Duration};
 use tokio::{
@@ -47,11 +47,11 @@ pub(super) async fn watch(member: &Member, remembered: &FormerMembers) -> Infall
 /// Leaves out the addresses of present members.
 fn members_to_call(member: &Member, remembered: &FormerMembers) -> FormerMembers {
     let mut former = remembered.clone();
-    let is_leader = leader_id(member) == member.member_id().0;
+    let is_leader = member.leader_id() == member.member_id().0;
     let registry = member.registry();
     if let Some(authority) = &registry.authority
         && is_leader
-        && !current_settings(member).recovered_from.is_empty()
+        && !member.settings().recovered_from.is_empty()
     {
         let urls = recorded_peer_urls(authority, &registry.keys);
         former.extend(urls.into_iter().map(|url| (url, FormerMember::OfInit)));
@@ -69,7 +69,7 @@ async fn look_at(member: &Member, url: &str, kind: FormerMember) {
         FormerMember::WithId(id) => runs_with_flags(member, url, id).await,
     };
     if is_running {
-        note_other_cluster(member, url);
+        member.note_other_cluster(url);
     }
 }
 
@@ -99,7 +99,7 @@ async fn runs_with_flags(member: &Member, url: &str, id: u64) -> bool {
 
 /// Does not verify the certificate, because this member no longer trusts the CA of an aborted rotation.
 async fn fetch_certificate(member: &Member, url: &str) -> Option<CallerCertificate> {
-    let own = dialer_of(member).tls.as_ref()?.settings().clone();
+    let own = member.dialer().tls.as_ref()?.settings().clone();
     let settings = DialTlsSettings { trust: ServerTrust::Anyone, ..own };
     let PeerUrl { authority, host, .. } = PeerUrl::try_from(url).ok()?;
     let socket = race::connect(authority).await.ok()?;

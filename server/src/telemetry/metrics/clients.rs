@@ -5,10 +5,8 @@
 //! Holds     no label names a client, so their number is fixed.
 //! Never     counts anything itself.
 
-use crate::{
-    member::AdmissionMetrics,
-    memory::{MemoryBudget, MemoryPool, PoolStats},
-};
+use cairn_host::memory::{MemoryBudget, MemoryPool, PoolStats};
+use cairn_member::AdmissionMetrics;
 use cairn_syntax::MetricsText;
 
 type PoolFamily = (&'static str, &'static str, &'static str, fn(&PoolStats) -> u64);

@@ -5,14 +5,13 @@
 //! Never     decides whether the member is healthy.
 
 use super::{Metrics, MetricsText};
-use crate::member::Member;
-use cairn_core::internal::Health;
-use cairn_member::internal::{Forwarder, member_health};
+use cairn_core::replica::Health;
+use cairn_member::{Forwarder, Member};
 
 impl Metrics {
     pub(crate) fn render_health(&self, member: &Member) -> String {
         let mut text = MetricsText::default();
-        let current = member_health(member);
+        let current = member.health();
         text.family("cairn_member_health", "gauge", "1 for the member's current state of health.");
         for (health, name) in Health::NAMES {
             text.sample("cairn_member_health", &[("state", name)], u64::from(health == current));

@@ -27,12 +27,8 @@ pub use values::{Counter, Gauge, Histogram, OutcomeHistograms};
 
 pub use grpc::CODES;
 
-use crate::{
-    ETCD_VERSION,
-    config::{DaemonOptions, flags::GATES},
-    member::{AtStart, CommandKind, MemberStatus, RequestKind},
-    telemetry::health::CHECKS,
-};
+use crate::{ETCD_VERSION, config::DaemonOptions, telemetry::health::CHECKS};
+use cairn_member::{AtStart, CommandKind, MemberStatus, RequestKind, flags::GATES};
 use cairn_syntax::MetricsText;
 use std::{
     collections::BTreeSet,
@@ -41,9 +37,6 @@ use std::{
     sync::atomic::{AtomicU8, Ordering},
 };
 use values::OptionalGauge;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::telemetry_metrics::*;
 
 /// Latency buckets for fsyncs, checkpoints and requests: from 1 ms, doubling to 8.192 s.
 const SYNC_SECONDS: (f64, usize) = (0.001, 14);
@@ -266,7 +259,7 @@ impl Metrics {
         text.counter(
             "cairn_log_dropped_lines_total",
             "Log lines that an output did not take.",
-            cairn_host::internal::lost_log_lines(),
+            cairn_host::log::lost_log_lines(),
         );
         self.render_checks(text);
         text.histogram(

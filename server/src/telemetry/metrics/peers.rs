@@ -5,7 +5,7 @@
 //! Holds     a single member shows no families with a label for each peer.
 //! Never     counts.
 
-use crate::member::{MemberStatus, PeerStats};
+use cairn_member::{MemberStatus, PeerStats};
 use cairn_syntax::MetricsText;
 
 /// Name, type, label and help of a family, and its value for one peer.

@@ -4,8 +4,8 @@
 //! Owns      the families `cairn_store_*`.
 //! Never     reads the engine: the member's status has its statistics.
 
-use crate::member::MemberStatus;
 use cairn_engine::LockKind;
+use cairn_member::MemberStatus;
 use cairn_syntax::MetricsText;
 
 pub fn render(text: &mut MetricsText, status: &MemberStatus) {

@@ -6,9 +6,10 @@
 //! Never     reads a clock.
 
 use super::{Counter, Gauge, Histogram};
-use crate::{
-    member::stages::{RequestStage, StageTimes},
-    member::{MemberStatus, config::PeerTime},
+use cairn_member::{
+    MemberStatus,
+    config::PeerTime,
+    stages::{RequestStage, StageTimes},
 };
 use cairn_syntax::MetricsText;
 use parking_lot::Mutex;

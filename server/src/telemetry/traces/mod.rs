@@ -8,11 +8,9 @@
 
 mod otlp;
 
-use crate::{
-    config::traces::{RATE_MAX, TracingConfig},
-    member::stages::StageTimes,
-};
+use crate::config::traces::{RATE_MAX, TracingConfig};
 use cairn_client::race;
+use cairn_member::stages::StageTimes;
 use cairn_proto::methods::Method;
 use http::{Uri, uri::PathAndQuery};
 use hyper_util::rt::TokioIo;

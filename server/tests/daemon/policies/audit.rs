@@ -13,7 +13,7 @@ use crate::{
     support::{Daemon, until},
 };
 use cairn_core::limits::{ChangeRequest, Subject};
-use cairn_insight::{SignRequest, message};
+use cairn_insight::SignRequest;
 use cairn_proto::{
     authpb::UserAddOptions,
     etcdserverpb::{self as pb, auth_client::AuthClient, compare, request_op::Request as Op},
@@ -164,7 +164,7 @@ fn lines_name_what_was_signed_or_limited_and_every_failed_login() {
                 0
             );
         }
-        let sign = message!(SignRequest { user: "alice".into(), ttl_s: 60 });
+        let sign = SignRequest { user: "alice".into(), ttl_s: 60, ..Default::default() };
         call_with(&daemon, Rpc::Sign, &root, &sign.encode_to_vec(), None).await;
 
         let lines = lines(&daemon, &root).await;

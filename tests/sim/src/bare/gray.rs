@@ -15,8 +15,7 @@ use crate::{
 };
 use cairn_core::{
     Command,
-    internal::{Health, HostStatus, Input, ReplicaExt as _},
-    replica::{Proposal, log::EntryKind},
+    replica::{Health, HostStatus, Input, Proposal, log::EntryKind},
 };
 use cairn_engine::sim::SplitMix;
 use cairn_proto::etcdserverpb::CompactionRequest;

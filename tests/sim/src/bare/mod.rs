@@ -21,9 +21,8 @@ use crate::{
 };
 use cairn_core::{
     Command,
-    internal::{Input, ReplicaExt},
     replica::{
-        CommittedEntry, Effects, Proposal, Replica, ReplicaConfig, bootstrap_entries,
+        CommittedEntry, Effects, Input, Proposal, Replica, ReplicaConfig, bootstrap_entries,
         conf::{ChangeKind, ConfChange},
         log::{EntryKind, RaftLog},
     },

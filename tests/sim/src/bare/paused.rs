@@ -9,10 +9,7 @@
 
 use super::{BareCluster, change_of};
 use crate::rule::{RuleError, broken};
-use cairn_core::{
-    internal::Input,
-    replica::{Proposal, conf::ChangeKind, log::EntryKind},
-};
+use cairn_core::replica::{Input, Proposal, conf::ChangeKind, log::EntryKind};
 use cairn_engine::sim::SplitMix;
 
 const STEPS_BEFORE_MAX: u64 = 2_000;

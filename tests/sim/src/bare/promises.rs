@@ -8,8 +8,8 @@
 use super::{BareCluster, BarePeer, ROUNDS, TICK_MS, log::MemLog};
 use crate::rule::{RuleError, broken};
 use crate::world::digest_of;
-use cairn_core::internal::Input;
 use cairn_core::replica::{
+    Input,
     conf::{ChangeKind, ConfChange},
     log::{EntryKind, LogEntry, RaftLog},
 };

@@ -16,9 +16,8 @@ use crate::node::HostMutant;
 use cairn_engine::{
     Error,
     inspect::Store,
-    internal::{EntryPool, LogSurvey},
     io::Vfs,
-    wal::{Evidence, LogBase, LogInspector, LogPart, salvage},
+    wal::{EntryPool, Evidence, LogBase, LogInspector, LogPart, LogSurvey, salvage},
 };
 use std::{path::Path, sync::Arc};
 

@@ -11,10 +11,14 @@ use crate::{
     node::{ApplyRound, Node},
     swarm::{Action, CrashMoment, InitialSize},
 };
-use cairn_core::boot::{BootConfig, StartMode};
-use cairn_core::internal::{BootError, Input};
-use cairn_core::replica::message::{MessageKind, PeerMessage};
-use cairn_core::{ClusterId, EntryId, LogIndex, MemberId, Term};
+use cairn_core::{
+    ClusterId, EntryId, LogIndex, MemberId, Term,
+    boot::{BootConfig, BootError, StartMode},
+    replica::{
+        Input,
+        message::{MessageKind, PeerMessage},
+    },
+};
 use cairn_engine::{
     io::{Budget, Vfs},
     sim::{Fault, SimVfs},

@@ -8,7 +8,7 @@
 //! Never     decides whether a snapshot is needed or installed: the replicas do.
 
 use super::{StepError, World, members::DIR};
-use cairn_core::internal::Input;
+use cairn_core::replica::Input;
 use cairn_engine::{
     Error, InstallId,
     sim::Fault,

@@ -22,3 +22,6 @@ mod times;
 mod trust;
 
 pub use crate::layout::{catalog, name, object};
+pub use lines::cluster_name;
+pub use scrub::{ScrubReport, scrub_line};
+pub use snapshots_beside::compare_with_snapshots;

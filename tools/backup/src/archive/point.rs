@@ -35,7 +35,6 @@ pub fn is_same_access(one: &AccessRules, other: &AccessRules) -> bool {
 
 /// The files of a cluster's CA, in PEM.
 #[derive(Clone)]
-#[non_exhaustive]
 pub struct SavedAuthority {
     pub certificates: Bytes,
     pub keys: Bytes,

@@ -27,7 +27,7 @@ use crate::{
     storage::BackupStorage,
 };
 use cairn_core::mirror::MirrorChange;
-use cairn_insight::{ChangeRecord, ClockStep, TimeMark, message, times::UnknownTime};
+use cairn_insight::{ChangeRecord, ClockStep, TimeMark, times::UnknownTime};
 use cairn_mvcc::Revision;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use std::{
@@ -47,7 +47,6 @@ const NEWEST_TRIED_MAX: usize = 8;
 
 /// Which point a reader wants.
 #[derive(Default)]
-#[non_exhaustive]
 pub struct ReadOptions {
     pub decoder: ObjectDecoder,
     /// Without it, the one timeline that has the point is read.
@@ -61,7 +60,6 @@ pub struct ReadOptions {
 }
 
 /// Why a point was not read.
-#[non_exhaustive]
 pub enum ReadError {
     Object(ObjectId, ObjectFault),
     /// The marks put the time at this revision, which the route does not have.
@@ -363,7 +361,7 @@ impl BackupReader {
         };
         match written {
             Some(written) if written >= second => Err(unknown_time(
-                UnknownTime::Before(message!(TimeMark { second: written + 1, revision })),
+                UnknownTime::Before(TimeMark { second: written + 1, revision, ..Default::default() }),
                 second,
             )),
             _ => Ok(()),

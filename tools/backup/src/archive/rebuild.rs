@@ -20,7 +20,7 @@ use crate::{
     mutants::planted,
 };
 use cairn_core::{limits::Limit, mirror::UsersStep};
-use cairn_engine::internal::HAS_DEBUG_ASSERTIONS;
+use cairn_engine::HAS_DEBUG_ASSERTIONS;
 use cairn_insight::{AccessRules, ChangeRecord};
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};
@@ -36,7 +36,6 @@ const OBJECTS_WAITING_MAX: usize = 2;
 pub const BUMP_STEP: NonZeroU64 = NonZeroU64::new(1_000_000_000).expect("it is not zero");
 
 /// What a rebuilt store has.
-#[non_exhaustive]
 pub struct RebuiltPoint {
     pub line: LineId,
     pub revision: i64,

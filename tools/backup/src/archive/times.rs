@@ -258,7 +258,7 @@ mod tests {
         },
         *,
     };
-    use cairn_insight::{ChangeBatch, message};
+    use cairn_insight::ChangeBatch;
 
     /// Returns a timeline whose segments have one revision each, from 2 on, and these seconds in their names.
     fn line_with_seconds(seconds: impl IntoIterator<Item = i64>) -> LineCatalog {
@@ -280,12 +280,13 @@ mod tests {
             loop {
                 for segment in search.segments() {
                     let SegmentId { from, to, .. } = segment;
-                    let mark = message!(TimeMark {
+                    let mark = TimeMark {
                         second: 1000 + to.revision,
                         revision: from.revision,
-                        is_exact: true
-                    });
-                    let batches = vec![message!(ChangeBatch { marks: vec![mark] })];
+                        is_exact: true,
+                        ..Default::default()
+                    };
+                    let batches = vec![ChangeBatch { marks: vec![mark], ..Default::default() }];
                     search.note(&ObjectHeader::default(), ObjectContent { batches, compacted_parts: 0 });
                 }
                 if !search.widen() {

@@ -115,18 +115,21 @@ fn with_trust_of(mut registry: Registry, mut newest: Registry) -> Registry {
 mod tests {
     use super::*;
     use cairn_core::registry::{AuthorityRecord, KeyRecord};
-    use cairn_insight::message;
 
     fn registry(version: u64, authority: &str, quota: &str, keys: &[(&str, &str, Revocation)]) -> Registry {
         let record = |(id, name, revocation): &(&str, &str, Revocation)| {
-            (id.to_string(), message!(KeyRecord { name: name.to_string(), revocation: *revocation as i32 }))
+            (
+                id.to_string(),
+                KeyRecord { name: name.to_string(), revocation: *revocation as i32, ..Default::default() },
+            )
         };
-        message!(Registry {
+        Registry {
             version,
-            authority: Some(message!(AuthorityRecord { id: authority.into() })),
+            authority: Some(AuthorityRecord { id: authority.into(), ..Default::default() }),
             settings: [("quota".to_owned(), quota.to_owned())].into(),
             keys: keys.iter().map(record).collect(),
-        })
+            ..Default::default()
+        }
     }
 
     #[test]

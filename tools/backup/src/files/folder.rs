@@ -14,7 +14,6 @@ const CLUSTER_BYTES: usize = "cairn-################".len();
 pub const HOLD_ENDING: &str = ".held";
 
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct BackupFile {
     pub name: String,
     pub created_at: SystemTime,

@@ -61,7 +61,6 @@ const FOREIGN: &[(usize, &[u8], &str, &str)] = &[
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum FileFormat {
     /// Made by `engine backup`.
     Backup,

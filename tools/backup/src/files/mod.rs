@@ -25,7 +25,6 @@ use std::{
 };
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum BackupSource {
     /// A snapshot of etcd's format, or a file of `engine backup`.
     File(PathBuf),

@@ -13,7 +13,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use cairn_bbolt::{Database, ReadError};
-use cairn_takeover::internal::{OutdatedDatabase, check_database_is_current};
+use cairn_takeover::{OutdatedDatabase, check_database_is_current};
 use flate2::bufread::MultiGzDecoder;
 use sha2::{Digest as _, Sha256};
 use zip::{ZipArchive, result::ZipError};

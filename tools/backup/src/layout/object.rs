@@ -79,7 +79,6 @@ pub struct ObjectHeader {
 
 /// What the writer of an object records in its header.
 #[derive(Clone, Default)]
-#[non_exhaustive]
 pub struct ObjectLabel {
     pub history_id: u64,
     pub last: Option<RevisionFingerprint>,
@@ -89,7 +88,6 @@ pub struct ObjectLabel {
 }
 
 #[derive(Clone, PartialEq, Message)]
-#[non_exhaustive]
 pub struct ObjectContent {
     #[prost(message, repeated, tag = "1")]
     pub batches: Vec<ChangeBatch>,
@@ -100,7 +98,6 @@ pub struct ObjectContent {
 
 /// Why an object is of no use.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ObjectFault {
     #[error("is missing")]
     Missing,
@@ -410,7 +407,7 @@ fn read_varint(plain: &mut impl BufRead) -> io::Result<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cairn_insight::{ChangeRecord, message};
+    use cairn_insight::ChangeRecord;
 
     fn name(line: u32) -> ObjectName {
         format!("00000000000000ab.{line}/changes/0000000000000000012-40-17-000000ff-9-0")
@@ -419,8 +416,8 @@ mod tests {
     }
 
     fn content() -> ObjectContent {
-        let changes = vec![message!(ChangeRecord { pair: "a secret value".into() })];
-        ObjectContent { batches: vec![message!(ChangeBatch { changes })], compacted_parts: 0 }
+        let changes = vec![ChangeRecord { pair: "a secret value".into(), ..Default::default() }];
+        ObjectContent { batches: vec![ChangeBatch { changes, ..Default::default() }], compacted_parts: 0 }
     }
 
     #[test]

@@ -34,7 +34,6 @@ pub enum Moment {
 
 /// Why a text names no moment. Each message continues a sentence that begins with that text.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ParseMomentError {
     #[error("is below revision 1")]
     BelowFirstRevision,

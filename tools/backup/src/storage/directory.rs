@@ -15,7 +15,7 @@ use crate::layout::{
 };
 use crate::progress::{Progress, ProgressUnit};
 use bytes::Bytes;
-use cairn_engine::internal::{ReplaceOptions, TempName, replace_file};
+use cairn_engine::io::{ReplaceOptions, TempName, replace_file};
 use futures_util::{FutureExt as _, future::BoxFuture};
 use std::{
     fs::{self, DirBuilder, File},

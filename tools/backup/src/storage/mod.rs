@@ -36,7 +36,6 @@ pub fn is_url(target: &str) -> bool {
 
 /// The objects whose paths begin with `folder`, and do not sort before `first`.
 #[derive(Clone, Default)]
-#[non_exhaustive]
 pub struct ListRange {
     /// Empty, or with a slash at its end.
     pub folder: String,

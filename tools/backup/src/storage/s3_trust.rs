@@ -6,11 +6,7 @@
 //! Never     accepts a certificate that no file names.
 
 use crate::error::{BackupError, Result};
-use cairn_tls::{
-    TrustStore,
-    internal::{PemError, read_certificates},
-    x509,
-};
+use cairn_tls::{PemError, TrustStore, read_certificates, x509};
 use object_store::{
     ClientConfigKey, ClientOptions,
     aws::{AmazonS3Builder, AmazonS3ConfigKey},

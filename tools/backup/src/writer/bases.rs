@@ -21,8 +21,7 @@ use crate::{
 };
 use bytes::Bytes;
 use cairn_core::registry::Registry;
-use cairn_insight::internal::NAME_SETTING;
-use cairn_insight::{BaseResponse, ChangeBatch};
+use cairn_insight::{BaseResponse, ChangeBatch, NAME_SETTING};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use prost::Message as _;
 use std::{cell::Cell, time::Duration};

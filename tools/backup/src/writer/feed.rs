@@ -16,7 +16,7 @@ use crate::{
     archive::name::Position,
     error::{BackupError, Result},
 };
-use cairn_insight::{ChangeBatch, ChangesRequest, ChangesResponse, ClockStep, RevisionFingerprint, message};
+use cairn_insight::{ChangeBatch, ChangesRequest, ChangesResponse, ClockStep, RevisionFingerprint};
 use prost::Message as _;
 use std::{mem, time::Duration};
 use tokio::{
@@ -72,7 +72,7 @@ impl FeedCursor {
     fn after(end: SavedEnd) -> FeedCursor {
         FeedCursor {
             end,
-            request: message!(ChangesRequest { after_revision: end.at.revision }),
+            request: ChangesRequest { after_revision: end.at.revision, ..Default::default() },
             compact_revision: 0,
             clock_steps: Vec::new(),
             batches: Vec::new(),

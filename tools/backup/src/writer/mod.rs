@@ -59,7 +59,6 @@ pub trait Cluster {
     fn base(&self, member: usize) -> LocalBoxFuture<'_, Result<BaseStream>>;
 }
 
-#[non_exhaustive]
 pub struct WriterOptions {
     pub encoder: ObjectEncoder,
     /// An encrypted timeline may continue unencrypted.

@@ -21,7 +21,7 @@ use crate::{
     error::{BackupError, Result},
     mutants::planted,
 };
-use cairn_insight::{ChangesRequest, ChangesResponse, RevisionFingerprint, message};
+use cairn_insight::{ChangesRequest, ChangesResponse, RevisionFingerprint};
 use std::collections::BTreeSet;
 use tokio::time::sleep;
 
@@ -151,7 +151,9 @@ impl BackupWriter {
         now: &ChangesResponse,
     ) -> Result<Option<ChainStart>> {
         let mut saved = SavedEnd { at, fingerprint: header.last, history_id: header.history_id };
-        let response = self.request_changes(message!(ChangesRequest { after_revision: at.revision })).await?;
+        let response = self
+            .request_changes(ChangesRequest { after_revision: at.revision, ..Default::default() })
+            .await?;
         let continuity = saved.continuity(line, &response);
         if continuity == Continuity::OtherHistory {
             return Ok(None);
@@ -172,7 +174,7 @@ impl BackupWriter {
 
     /// `forked_history_id` is the cluster's id, if the target has other writes under it.
     async fn begin_line(&self, lines: &BTreeSet<LineId>, forked_history_id: u64) -> Result<ChainStart> {
-        let now = self.request_changes(message!(ChangesRequest { forked_history_id })).await?;
+        let now = self.request_changes(ChangesRequest { forked_history_id, ..Default::default() }).await?;
         let line = match history_of(&now).history_id.filter(|id| *id != 0 && *id != forked_history_id) {
             Some(history_id) => LineId::of_history(now.cluster_id, history_id),
             None => {
@@ -203,10 +205,15 @@ mod tests {
 
     /// Compares a timeline that ends at index 50 with a cluster that has the same last write.
     fn continuity(saved_id: u64, history_id: Option<u64>, index: u64) -> Continuity {
-        let fingerprint = Some(message!(RevisionFingerprint { second: Some(1), checksum: Some(2) }));
+        let fingerprint =
+            Some(RevisionFingerprint { second: Some(1), checksum: Some(2), ..Default::default() });
         let at = Position { revision: 9, index: 50, time_ms: 0 };
-        let batch = Some(message!(ChangeBatch { state: Some(message!(StateUpdate { index })) }));
-        let response = message!(ChangesResponse { cluster_id: 3, after: fingerprint, batch, history_id });
+        let batch = Some(ChangeBatch {
+            state: Some(StateUpdate { index, ..Default::default() }),
+            ..Default::default()
+        });
+        let response =
+            ChangesResponse { cluster_id: 3, after: fingerprint, batch, history_id, ..Default::default() };
         SavedEnd { at, fingerprint, history_id: saved_id }
             .continuity(LineId { cluster_id: 3, number: 1 }, &response)
     }

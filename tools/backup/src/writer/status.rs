@@ -13,7 +13,7 @@ use crate::{
     },
     error::{BackupError, Result},
 };
-use cairn_insight::{BackupFacts, message};
+use cairn_insight::BackupFacts;
 use std::collections::BTreeMap;
 use tokio::sync::watch;
 
@@ -21,7 +21,6 @@ use tokio::sync::watch;
 pub type EventHandler = Box<dyn Fn(BackupEvent<'_>) -> Result>;
 
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum BackupEvent<'e> {
     /// The cluster continues no history in the target.
     NewLine(LineId),
@@ -68,7 +67,6 @@ pub enum BackupEvent<'e> {
 
 /// The part that is held up.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-#[non_exhaustive]
 pub enum Trouble {
     Target,
     Cluster,
@@ -155,12 +153,13 @@ impl BackupStatus {
     pub fn facts(&self, target: String) -> BackupFacts {
         let progress = self.progress.borrow();
         let error = progress.trouble().unwrap_or_default().to_owned();
-        message!(BackupFacts {
+        BackupFacts {
             revision: progress.point.revision,
             point_ms: progress.point.time_ms,
             error,
-            target
-        })
+            target,
+            ..Default::default()
+        }
     }
 
     pub fn report(&self, event: BackupEvent<'_>) -> Result {

@@ -13,7 +13,7 @@ use cairn_backup::{
 use cairn_core::mirror::MirrorChange;
 use cairn_insight::{
     BaseResponse, ChangeBatch, ChangeRecord, ChangesCursor, ChangesRequest, ChangesResponse, ClockStep,
-    LeaseChange, RevisionFingerprint, StateUpdate, TimeMark, message, times::second_of,
+    LeaseChange, RevisionFingerprint, StateUpdate, TimeMark, times::second_of,
 };
 use fastrand::Rng;
 use futures_util::{FutureExt as _, StreamExt as _, future::LocalBoxFuture, stream};
@@ -99,17 +99,19 @@ impl Member {
         let (state, steps) = self.state_after(known.map(|cursor| cursor.index));
         let clock_steps =
             history.timeline.clock_steps(state.time_ms / 1000 + 2, revision).into_iter().map(|step| {
-                message!(ClockStep {
+                ClockStep {
                     after_second: step.after_second,
                     until_second: step.until_second,
-                    revision: step.revision
-                })
+                    revision: step.revision,
+                    ..Default::default()
+                }
             });
-        let mut response = message!(ChangesResponse {
+        let mut response = ChangesResponse {
             cluster_id: history.cluster_id,
             history_id: Some(history.id),
             clock_steps: clock_steps.collect(),
-        });
+            ..Default::default()
+        };
         let after = if request.after_revision == 0 { revision } else { request.after_revision };
         if after > revision {
             return response;
@@ -122,11 +124,16 @@ impl Member {
         let marks = marks_from(&history, after + 1)
             .take_while(|mark| mark.revision < next_main - i64::from(next_sub == 0));
         let changes = page.iter().map(record).collect();
-        response.batch =
-            Some(message!(ChangeBatch { changes, marks: marks.collect(), state: Some(state), steps }));
+        response.batch = Some(ChangeBatch {
+            changes,
+            marks: marks.collect(),
+            state: Some(state),
+            steps,
+            ..Default::default()
+        });
         response.revision = next_main - 1;
         response.next_sub = next_sub;
-        response.cursor = Some(message!(ChangesCursor { process: self.process, index }));
+        response.cursor = Some(ChangesCursor { process: self.process, index, ..Default::default() });
         response.last = Some(self.fingerprint(response.revision));
         response
     }
@@ -135,15 +142,20 @@ impl Member {
     fn state_after(&self, known: Option<u64>) -> (StateUpdate, Vec<StateUpdate>) {
         let history = self.history.borrow();
         let last = history.last();
-        let mut state = message!(StateUpdate {
+        let mut state = StateUpdate {
             revision: last.revision,
             index: last.index,
             time_ms: history.clock_ms() + self.skew_ms,
             compact_revision: history.compact_revision,
             live_bytes: last.state.pairs.values().map(|kv| kv.encoded_len() as i64 + RECORD_BYTES).sum(),
-        });
+            ..Default::default()
+        };
         let Some(known) = known else {
-            let lease = |(id, ttl_s): (&i64, &i64)| message!(LeaseChange { id: *id, ttl_s: Some(*ttl_s) });
+            let lease = |(id, ttl_s): (&i64, &i64)| LeaseChange {
+                id: *id,
+                ttl_s: Some(*ttl_s),
+                ..Default::default()
+            };
             state.leases = last.state.leases.iter().map(lease).collect();
             state.has_all_leases = true;
             state.access = Some(last.state.access.clone());
@@ -168,7 +180,7 @@ impl Member {
             (&kv.key, kv.create_revision, kv.version, kv.lease).hash(&mut hasher);
             hasher.finish() as u32
         });
-        message!(RevisionFingerprint { second, checksum })
+        RevisionFingerprint { second, checksum, ..Default::default() }
     }
 
     fn base(&self) -> Vec<BaseResponse> {
@@ -180,17 +192,17 @@ impl Member {
             kv.mod_revision > compact || is_live || (*delete && kv.mod_revision == compact)
         };
         let kept = Vec::from_iter(history.changes.iter().filter(is_kept).map(record));
-        let mut batches = vec![message!(ChangeBatch { state: Some(self.state_after(None).0) })];
+        let mut batches = vec![ChangeBatch { state: Some(self.state_after(None).0), ..Default::default() }];
         batches.extend(
-            kept.chunks(CHANGES_PER_PAGE).map(|changes| message!(ChangeBatch { changes: changes.to_vec() })),
+            kept.chunks(CHANGES_PER_PAGE)
+                .map(|changes| ChangeBatch { changes: changes.to_vec(), ..Default::default() }),
         );
-        let response = |batch, is_last| {
-            message!(BaseResponse {
-                cluster_id: history.cluster_id,
-                history_id: Some(history.id),
-                batch: Some(batch),
-                is_last
-            })
+        let response = |batch, is_last| BaseResponse {
+            cluster_id: history.cluster_id,
+            history_id: Some(history.id),
+            batch: Some(batch),
+            is_last,
+            ..Default::default()
         };
         let last = response(ChangeBatch::default(), true);
         batches.into_iter().map(|batch| response(batch, false)).chain([last]).collect()
@@ -198,21 +210,23 @@ impl Member {
 }
 
 fn step_of(entry: &Entry) -> Option<StateUpdate> {
-    (entry.changes_access || entry.lease_change.is_some()).then(|| {
-        message!(StateUpdate {
-            revision: entry.revision,
-            index: entry.index,
-            time_ms: entry.second * 1000,
-            leases: entry.lease_change.into_iter().collect(),
-            access: entry.changes_access.then(|| entry.state.access.clone()),
-        })
+    (entry.changes_access || entry.lease_change.is_some()).then(|| StateUpdate {
+        revision: entry.revision,
+        index: entry.index,
+        time_ms: entry.second * 1000,
+        leases: entry.lease_change.into_iter().collect(),
+        access: entry.changes_access.then(|| entry.state.access.clone()),
+        ..Default::default()
     })
 }
 
 fn marks_from(history: &History, revision: i64) -> impl Iterator<Item = TimeMark> {
     let marks = history.timeline.from_revision(revision);
-    marks.map(|mark| {
-        message!(TimeMark { second: mark.second, revision: mark.revision, is_exact: mark.is_exact })
+    marks.map(|mark| TimeMark {
+        second: mark.second,
+        revision: mark.revision,
+        is_exact: mark.is_exact,
+        ..Default::default()
     })
 }
 
@@ -229,11 +243,12 @@ fn page_from(history: &History, from: (i64, i64)) -> (&[MirrorChange], (i64, i64
 }
 
 fn record(change: &MirrorChange) -> ChangeRecord {
-    message!(ChangeRecord {
+    ChangeRecord {
         pair: change.kv.encode_to_vec().into(),
         sub: change.sub,
-        is_deletion: change.delete
-    })
+        is_deletion: change.delete,
+        ..Default::default()
+    }
 }
 
 impl Connection {

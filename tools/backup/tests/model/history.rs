@@ -12,7 +12,7 @@ use cairn_core::{
     mirror::{MirrorChange, UsersStep},
     timeline::Timeline,
 };
-use cairn_insight::{AccessRules, LeaseChange, message};
+use cairn_insight::{AccessRules, LeaseChange};
 use cairn_proto::mvccpb::KeyValue;
 use fastrand::Rng;
 use prost::Message as _;
@@ -241,7 +241,7 @@ impl History {
     fn change_users(&mut self, rng: &mut Rng) {
         let entry = self.append();
         let users = UsersStep { enabled: rng.bool(), revision: rng.u64(1..1 << 40), ..UsersStep::default() };
-        entry.state.access = message!(AccessRules { users: users.encode_to_vec().into() });
+        entry.state.access = AccessRules { users: users.encode_to_vec().into(), ..Default::default() };
         entry.changes_access = true;
     }
 
@@ -252,7 +252,7 @@ impl History {
             Some(ttl_s) => entry.state.leases.insert(id, ttl_s),
             None => entry.state.leases.remove(&id),
         };
-        entry.lease_change = Some(message!(LeaseChange { id, ttl_s }));
+        entry.lease_change = Some(LeaseChange { id, ttl_s, ..Default::default() });
     }
 
     /// Appends an entry that puts or deletes these keys.

@@ -16,7 +16,7 @@ use crate::{
     table,
 };
 use cairn_insight::{
-    ClusterFacts, MemberFacts, SettingsRequest, message,
+    ClusterFacts, MemberFacts, SettingsRequest,
     text::{listed, setting_value},
 };
 use serde::Serialize;
@@ -132,7 +132,7 @@ async fn change(call: &Invocation, values: BTreeMap<String, String>) -> Outcome 
     let client = call.client().await?.repeating_writes();
     let before = client.facts().await.unwrap_or_default().settings;
     let had_file = before.get(NEEDS_RESTART);
-    let request = message!(SettingsRequest { values: values.clone().into_iter().collect() });
+    let request = SettingsRequest { values: values.clone().into_iter().collect(), ..Default::default() };
     let stored = client
         .soon(async { client.settings().change_settings(request).await.map_err(explained) })
         .await?

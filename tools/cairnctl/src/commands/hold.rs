@@ -18,7 +18,6 @@ use bytes::Bytes;
 use cairn_cli::signals::StopSignals;
 use cairn_client::{
     ElectionObserver, LeaseSession, SessionEnd,
-    internal::wait_until_lost,
     queue::{self, QueueHead},
 };
 use cairn_proto::etcdserverpb as pb;
@@ -132,7 +131,7 @@ pub async fn lock(call: Invocation) -> Outcome {
         if stands_in() {
             std::future::pending::<()>().await;
         }
-        wait_until_lost(&mut session, &ownership).await;
+        session.wait_until_lost(&ownership).await;
     };
     let ran = match child::run_until(command, environment, lost).await {
         Ok(ChildEnd::Exited(status)) => Ok(status),

@@ -17,8 +17,8 @@ use crate::{
     report::EventReporter,
     table,
 };
-use cairn_engine_tool::{cli, internal::recover_with_report};
-use cairn_host::internal::{
+use cairn_engine_tool::{cli, tasks::recover_with_report};
+use cairn_host::process::{
     RecoveryDir, RecoveryReply, RecoveryRequest, SKIPPED_REVISIONS, StoreState, SurveyedMember,
 };
 use std::{

@@ -21,8 +21,7 @@ use crate::{
     report::{EventReporter, JSON},
 };
 use cairn_backup::{
-    archive::{point::RestorePoint, reader::BackupReader, rebuild::RebuiltPoint},
-    internal::compare_with_snapshots,
+    archive::{compare_with_snapshots, point::RestorePoint, reader::BackupReader, rebuild::RebuiltPoint},
     moment::{Moment, local_time, utc_time},
 };
 use cairn_core::Version;
@@ -30,7 +29,7 @@ use cairn_engine_tool::{
     cli::RestoreArgs,
     tasks::{self, RestoredMember, StoreBuilder},
 };
-use cairn_host::{internal::CaFiles, security::pki::PkiDir};
+use cairn_host::security::pki::{CaFiles, PkiDir};
 use cairn_insight::text::{counted, grouped};
 use std::{
     io::{BufWriter, Write as _},

@@ -7,7 +7,7 @@
 
 use super::tls::TlsCredentials;
 use crate::{failure::Outcome, flags::FlagValues};
-use cairn_client::{Endpoint, EndpointEvent, internal::TlsDialer};
+use cairn_client::{Endpoint, EndpointEvent, TlsDialer};
 use std::time::Duration;
 
 /// Returns the time for the socket, and again for TLS: over a far link both together may need more than the default of

@@ -11,10 +11,7 @@ use crate::{
     flags::FlagValues,
     program::stands_in,
 };
-use cairn_tls::{
-    AcceptAnyServer, IdentityError, TrustStore, certified_key,
-    internal::{PemError, read_certificates},
-};
+use cairn_tls::{AcceptAnyServer, IdentityError, PemError, TrustStore, certified_key, read_certificates};
 use parking_lot::Mutex;
 use rustls::{
     ClientConfig,

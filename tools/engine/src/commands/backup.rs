@@ -10,12 +10,11 @@
 
 use std::path::Path;
 
-use cairn_engine::Error;
 use cairn_engine::inspect::Store;
-use cairn_engine::internal::{backup_through, without_advice};
 use cairn_engine::io::OpenHow;
-use cairn_engine::snapshot::{BackupSummary, CopyPhase, CopyProgress, Snapshot, is_backup};
+use cairn_engine::snapshot::{BackupSummary, CopyPhase, CopyProgress, Snapshot, backup_through, is_backup};
 use cairn_engine::wal::LogPart;
+use cairn_engine::{Error, without_advice};
 use cairn_mvcc::SCHEMA;
 use serde::Serialize;
 

@@ -7,10 +7,9 @@
 //! Never     repairs.
 
 use cairn_engine::inspect::{Findings, Store, with_store};
-use cairn_engine::internal::StoreExt as _;
 use cairn_engine::{Corruption, DICTIONARIES, Error};
 use cairn_mvcc::{ContentCheck, InspectedStore, SCHEMA};
-use cairn_takeover::internal::is_witness_store;
+use cairn_takeover::is_witness_store;
 use serde::Serialize;
 
 use super::PAGE;

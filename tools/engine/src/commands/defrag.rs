@@ -9,10 +9,8 @@
 
 use cairn_backup::load;
 use cairn_engine::inspect::Store;
-use cairn_engine::internal::DbExt as _;
 use cairn_engine::{DICTIONARIES, Db, Error, Options, TreeKind};
-use cairn_mvcc::SCHEMA;
-use cairn_mvcc::internal::is_mostly_key;
+use cairn_mvcc::{SCHEMA, is_mostly_key};
 use serde::Serialize;
 
 use super::follow::log_behind;

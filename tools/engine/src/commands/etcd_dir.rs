@@ -18,8 +18,7 @@ use std::path::{Path, PathBuf};
 
 use cairn_core::etcd::Release;
 use cairn_core::etcd::log::{LogError, LogReader, LogTail};
-use cairn_takeover::internal::check_database_is_current;
-use cairn_takeover::{TakeoverError, list_segments, members_at};
+use cairn_takeover::{TakeoverError, check_database_is_current, list_segments, members_at};
 use serde::Serialize;
 
 use super::founding::ClusterPlan;

@@ -19,8 +19,8 @@ use cairn_core::replay::replay;
 use cairn_core::state::FatalError;
 use cairn_core::{EntryId, LogIndex, Term};
 use cairn_engine::Error;
+use cairn_engine::embedded::check_embedded_log;
 use cairn_engine::inspect::{self, Store};
-use cairn_engine::internal::check_embedded_log;
 use cairn_engine::wal::{LogBase, LogInspector, LogPart};
 use cairn_mvcc::{InspectedStore, OpError, SCHEMA};
 

@@ -10,7 +10,6 @@ use std::path::Path;
 
 use cairn_backup::load;
 use cairn_core::founders::{Founders, InitialCluster, name_of, parse_initial_cluster};
-use cairn_core::internal::derive_founders;
 use cairn_core::replay::replay;
 use cairn_core::urls::printed;
 use cairn_core::{ClusterId, Command, EntryId, LogIndex, Term};
@@ -114,7 +113,7 @@ impl ClusterPlan {
         };
         check_own(&named, name, own)?;
         let token = args.initial_cluster_token.as_deref().unwrap_or(token);
-        let founders = derive_founders(&named, token).map_err(|e| Failure::Usage(e.to_string()))?;
+        let founders = Founders::new(&named, token).map_err(|e| Failure::Usage(e.to_string()))?;
         let mut plan = ClusterPlan { name: name.to_owned(), founders };
         if let Some(by) = args.bump_revision {
             plan.bind_to_state(&format!("bump={by}"));

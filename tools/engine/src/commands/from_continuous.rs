@@ -8,10 +8,10 @@
 
 use std::num::NonZeroU64;
 
+use cairn_backup::archive::compare_with_snapshots;
 use cairn_backup::archive::point::RestorePoint;
 use cairn_backup::archive::reader::{BackupReader, ReadOptions};
 use cairn_backup::archive::rebuild::{RebuiltPoint, default_bump};
-use cairn_backup::internal::compare_with_snapshots;
 use cairn_backup::storage::BackupStorage;
 use cairn_backup::{BackupError, ErrorKind};
 use serde::Serialize;

@@ -16,7 +16,7 @@ use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 
 use cairn_backup::load;
-use cairn_core::internal::first_log;
+use cairn_core::boot::first_log;
 use cairn_core::lessor::StoredLease;
 use cairn_core::state::lease_entry;
 use cairn_engine::Db;

@@ -11,13 +11,11 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use cairn_backup::load;
-use cairn_core::internal::CLUSTER_ID;
+use cairn_core::state::CLUSTER_ID;
 use cairn_engine::inspect::{Findings, Store};
-use cairn_engine::internal::{EntryPool, JoinError, LogSurvey, StoreExt as _};
-use cairn_engine::wal::{LogBase, LogPart};
+use cairn_engine::wal::{EntryPool, JoinError, LogBase, LogPart, LogSurvey};
 use cairn_engine::{Db, InstallId};
-use cairn_mvcc::internal::{SalvagePlan, StoreLoss};
-use cairn_mvcc::{InspectedStore, SCHEMA, SmallTree};
+use cairn_mvcc::{InspectedStore, SCHEMA, SalvagePlan, SmallTree, StoreLoss};
 use cairn_proto::membershippb::Member;
 use prost::Message as _;
 use tempfile::TempDir;

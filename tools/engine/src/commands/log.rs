@@ -9,8 +9,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use cairn_engine::Error;
+use cairn_engine::embedded::check_embedded_log;
 use cairn_engine::inspect::Store;
-use cairn_engine::internal::{check_embedded_log, harmless_log_damage};
 use cairn_engine::wal::{Evidence, LogInspector, TailState};
 use cairn_mvcc::SCHEMA;
 use serde::Serialize;
@@ -70,12 +70,11 @@ pub fn check(
         Err(error @ Error::Corrupt(_)) => return Ok((None, vec![DamageReport::new(&error, None, SCHEMA)])),
         read => read?,
     };
-    let mut found = harmless_log_damage(&opened).to_vec();
+    let mut found = opened.harmless_damage().to_vec();
     if !found.is_empty() {
         // A running member may have written the block just after it was read.
-        let again = BTreeSet::from_iter(
-            harmless_log_damage(&inspect_log(log, paths)?.0).iter().map(Error::to_string),
-        );
+        let again =
+            BTreeSet::from_iter(inspect_log(log, paths)?.0.harmless_damage().iter().map(Error::to_string));
         found.retain(|error| again.contains(&error.to_string()));
     }
     let harmless = |error| DamageReport { harmless: true, ..DamageReport::new(error, None, SCHEMA) };

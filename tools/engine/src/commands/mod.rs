@@ -49,8 +49,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use cairn_core::state::members::REMOVED;
+use cairn_engine::embedded::{EMBEDDED_TERM, EmbeddedKind};
 use cairn_engine::inspect::{RingPosition, Store};
-use cairn_engine::internal::{EMBEDDED_TERM, EmbeddedKind};
 use cairn_engine::io::{StdVfs, Vfs};
 use cairn_engine::page::PAGE_BYTES;
 use cairn_engine::tree::ExtentKind;

@@ -10,9 +10,9 @@ use std::path::Path;
 
 use cairn_core::replica::conf::ConfChange;
 use cairn_core::replica::log::EntryKind;
+use cairn_engine::embedded::EmbeddedKind;
 use cairn_engine::inspect::Store;
-use cairn_engine::internal::{EmbeddedKind, EntryPool, LogSurvey, StoreExt as _};
-use cairn_engine::wal::Wal;
+use cairn_engine::wal::{EntryPool, LogSurvey, Wal};
 use cairn_mvcc::SCHEMA;
 
 use super::{members_of, vfs};

@@ -4,8 +4,9 @@
 //! Owns      their output, and the replay of that store's WAL in memory.
 //! Never     continues at a newer checkpoint: if a running program overtakes the read, the command fails.
 
+use cairn_engine::embedded::RevisionView;
+use cairn_engine::embedded::{REVISION_SCHEMA, replay_revisions};
 use cairn_engine::inspect::Store;
-use cairn_engine::internal::{REVISION_SCHEMA, replay_revisions, revision_view};
 use cairn_engine::{Error, View};
 use serde::ser::SerializeMap as _;
 use serde::{Serialize, Serializer};
@@ -73,7 +74,7 @@ impl RevisionContents {
         if args.tree || !args.prefix.is_empty() {
             return Err(Failure::Usage("a RevisionStore has no keys: leave out --tree and --prefix".into()));
         }
-        let mut scan = revision_view(self.view).scan(args.since.unwrap_or(0).max(0).unsigned_abs());
+        let mut scan = RevisionView::new(self.view).scan(args.since.unwrap_or(0).max(0).unsigned_abs());
         let mut table = StreamingTable::new(&COLUMNS[..2 + usize::from(args.values)]);
         for _ in 0..args.limit.unwrap_or(u64::MAX) {
             let next = scan.next().map_err(|error| self.store.classify_error(error))?;
@@ -99,7 +100,7 @@ impl RevisionContents {
             return Err(Failure::Usage(text.into()));
         };
         let value =
-            revision_view(self.view).get(revision).map_err(|error| self.store.classify_error(error))?;
+            RevisionView::new(self.view).get(revision).map_err(|error| self.store.classify_error(error))?;
         match value.as_deref() {
             None => eprintln!("engine: there is no revision {revision}"),
             Some(value) if args.raw => output.raw(value)?,

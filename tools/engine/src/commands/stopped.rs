@@ -12,11 +12,9 @@ use cairn_backup::load;
 use cairn_core::etcd::EtcdDatabase;
 use cairn_core::replay::replay;
 use cairn_engine::inspect::Store;
-use cairn_engine::internal::{DbExt as _, RecodingGoal, open_if};
 use cairn_engine::io::{Budget, Progress};
-use cairn_engine::{Db, Options};
-use cairn_mvcc::internal::is_mostly_key;
-use cairn_mvcc::{HashDone, OpError, SCHEMA};
+use cairn_engine::{Db, Options, RecodingGoal};
+use cairn_mvcc::{HashDone, OpError, SCHEMA, is_mostly_key};
 
 use super::follow::log_behind;
 use super::from_etcd::refused;
@@ -26,7 +24,7 @@ use crate::{cli, target};
 
 pub fn shrink(store: &Path) -> Outcome<()> {
     // An open would erase the checkpoints that it has skipped, and the log may not replace them.
-    let (db, _) = open_if(store, SCHEMA, Options::default(), |found| match found.fell_back {
+    let (db, _) = Db::open_if(store, SCHEMA, Options::default(), |found| match found.fell_back {
         false => Ok(()),
         true => Err(Failure::Damage(format!(
             "the newest checkpoint in {} is damaged or incomplete: start its member or program once, and run engine \

@@ -9,12 +9,12 @@
 use std::path::Path;
 
 use cairn_core::replay::replay;
+use cairn_engine::embedded::EmbeddedKind;
 use cairn_engine::inspect::Store;
-use cairn_engine::internal::{
-    END_MARKER_FILE, EmbeddedKind, LogSurvey, salvage_with_install, without_advice,
+use cairn_engine::wal::{
+    END_MARKER_FILE, HardState, LogBase, LogPart, LogSurvey, Salvage, salvage_with_install,
 };
-use cairn_engine::wal::{HardState, LogBase, LogPart, Salvage};
-use cairn_engine::{Error, Options, surgery};
+use cairn_engine::{Error, Options, surgery, without_advice};
 use cairn_mvcc::SCHEMA;
 use serde::Serialize;
 

@@ -6,7 +6,6 @@
 //! Never     interprets the data of an entry.
 
 use cairn_engine::Error;
-use cairn_engine::internal::inspect_across_gaps;
 use cairn_engine::wal::{BatchInfo, Entry, HardState, LogBase, LogInspector, LogRecord, SegmentCarry};
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
@@ -55,7 +54,7 @@ pub fn dump(args: &WalDumpArgs, output: &mut Output) -> Outcome {
         }
         Err(Error::Corrupt(damage)) => {
             let vfs = paths.map_or_else(vfs, |paths| paths.vfs);
-            match inspect_across_gaps(&*vfs, &dir) {
+            match LogInspector::open_across_gaps(&*vfs, &dir) {
                 Ok(view) => view.batches(|segment, batch| printer.batch(segment.seq, batch))?,
                 Err(_) => {
                     LogInspector::whole_batches(&*vfs, &dir, |segment, batch| printer.batch(segment, batch))?;

@@ -5,8 +5,7 @@ use std::collections::VecDeque;
 use std::fs;
 use std::time::Duration;
 
-use cairn_engine::embedded::RevisionStore;
-use cairn_engine::internal::{EmbeddedKind, StoreFiles};
+use cairn_engine::embedded::{EmbeddedKind, RevisionStore, StoreFiles};
 use cairn_engine::sim::{SimVfs, SplitMix};
 use cairn_mvcc::{Condition, Database, DatabaseError, Keys, Transaction};
 

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use cairn_engine::Error;
 use cairn_engine::embedded::RevisionStore;
 use cairn_engine::inspect::Store;
-use cairn_engine::internal::limit_open_files;
 use cairn_engine::io::Vfs;
 use cairn_engine::sim::SimVfs;
 use cairn_mvcc::{Database, DatabaseError, SCHEMA};
@@ -153,12 +152,12 @@ fn a_lack_of_file_descriptors_fails_only_the_writes_that_need_a_new_segment() ->
     let value = [7; 256 << 10];
     let disk = SimVfs::new();
     let db = open(&disk);
-    limit_open_files(&disk, 0);
+    disk.limit_open_files(0);
     let refusal = (0..=u8::MAX).find_map(|key| Some((key, db.put([key], value).err()?)));
     let (refused_key, error) = refusal.expect("the segments are full at some point");
     assert!(matches!(error, DatabaseError::Storage(Error::TooManyOpenFiles { .. })), "{error}");
 
-    limit_open_files(&disk, usize::MAX);
+    disk.limit_open_files(usize::MAX);
     db.put("after", value)?;
     drop(db);
     let db = open(&disk);
@@ -174,12 +173,12 @@ fn a_revision_store_outlasts_a_lack_of_file_descriptors_too() -> TestResult {
     let mut options = cairn_engine::Options::default();
     options.vfs = Arc::new(disk.clone());
     let mut store = RevisionStore::open_with("/store", options.clone())?;
-    limit_open_files(&disk, 0);
+    disk.limit_open_files(0);
     let refusal = (0..256).find_map(|written| Some((written, store.write(&values).err()?)));
     let (written, error) = refusal.expect("the segments are full at some point");
     assert!(matches!(error, Error::TooManyOpenFiles { .. }), "{error}");
 
-    limit_open_files(&disk, usize::MAX);
+    disk.limit_open_files(usize::MAX);
     assert_eq!(store.write(&values)?, written + 1);
     drop(store);
     assert_eq!(RevisionStore::open_with("/store", options)?.read().newest(), written + 1);

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::thread;
 
-use cairn_engine::internal::{EmbeddedKind, StoreFiles, UpkeepThread, limit_open_files};
+use cairn_engine::embedded::{EmbeddedKind, StoreFiles, UpkeepThread};
 use cairn_engine::io::{OpenHow, Vfs as _};
 use cairn_engine::sim::{SimVfs, SplitMix};
 use cairn_engine::{Error, PurgeRequest};
@@ -223,7 +223,7 @@ fn opens_that_cannot_make_a_checkpoint_pile_up_no_segments() {
 #[test]
 fn a_pile_of_segments_needs_no_file_descriptor_for_each() {
     let disk = SimVfs::new();
-    limit_open_files(&disk, 32);
+    disk.limit_open_files(32);
     let mut db = open_as_is(&disk, "/store");
     (0..60_u8).for_each(|key| _ = db.put([key], "value").expect("it fits"));
     db.put("pending", vec![7; 3 << 20]).expect("it fits");

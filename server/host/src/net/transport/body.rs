@@ -19,9 +19,6 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-#[doc(hidden)]
-pub use crate::compat::aliases::net_transport_body::*;
-
 /// The policy for a streaming body whose client does not read. Each stream must choose.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WhenUnread {

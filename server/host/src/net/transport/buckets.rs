@@ -10,9 +10,6 @@ use parking_lot::Mutex;
 use std::{collections::HashMap, time::Duration};
 use tokio::time::Instant;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::net_transport_buckets::*;
-
 /// At most this many addresses are counted.
 const ADDRESSES_MAX: usize = 4096;
 

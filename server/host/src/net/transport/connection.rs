@@ -19,9 +19,6 @@ use std::sync::{
 };
 use tokio::sync::{Notify, watch};
 
-#[doc(hidden)]
-pub use crate::compat::aliases::net_transport_connection::*;
-
 /// One request in the upper and in the lower half of [`ConnectionState::requests`].
 const BEGUN: u64 = 1 << 32;
 const UNDER_WAY: u64 = 1;
@@ -48,8 +45,6 @@ pub struct ConnectionState {
     half_closed: AtomicBool,
     on_half_close: Notify,
     upgrade_task: Mutex<Option<BoxFuture<'static, ()>>>,
-    /// Only the deprecated functions use this.
-    answered: AtomicBool,
 }
 
 impl ConnectionState {
@@ -60,12 +55,6 @@ impl ConnectionState {
 
     pub fn account(&self) -> Option<&Account> {
         self.account.as_ref()
-    }
-
-    /// Returns whether [`RequestGuard::answering`] was called since the last call.
-    #[deprecated(note = "a connection sees the frames of answers itself")]
-    pub fn take_answered(&self) -> bool {
-        self.answered.swap(false, Relaxed)
     }
 
     /// Counts a request as active until the guard is dropped.
@@ -164,13 +153,6 @@ impl ConnectionState {
 /// An active request.
 pub struct RequestGuard {
     connection: Arc<ConnectionState>,
-}
-
-impl RequestGuard {
-    #[deprecated(note = "a connection sees the frames of answers itself")]
-    pub fn answering(&self) {
-        self.connection.answered.store(true, Relaxed);
-    }
 }
 
 impl Drop for RequestGuard {

@@ -19,6 +19,3 @@ pub mod response_memory;
 pub mod slow_reader;
 pub mod stall;
 pub mod upload;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::net_transport::*;

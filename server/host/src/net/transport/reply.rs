@@ -12,9 +12,6 @@ use http::{HeaderMap, HeaderValue, Response, header::CONTENT_TYPE};
 use http_body::Frame;
 use http_body_util::StreamBody;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::net_transport_reply::*;
-
 pub enum ServiceResponse {
     /// A gRPC call has succeeded with one small message. The bytes begin with the message's header.
     Message(Bytes),

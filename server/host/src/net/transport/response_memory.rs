@@ -8,7 +8,7 @@
 //!              stream can be ended, which frees its share.
 //! Never     interprets a response.
 
-use crate::memory::{Account, MemoryBudget, MemoryPool::Responses, Reservation};
+use crate::memory::{Account, MemoryPool::Responses, Reservation};
 use bytes::Bytes;
 use std::{
     future::Future as _,
@@ -17,9 +17,6 @@ use std::{
     task::{Context, Poll, ready},
 };
 use tokio::sync::oneshot;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::net_transport_response_memory::*;
 
 /// A response up to this size needs no reservation.
 pub const FREE_BYTES: usize = 4 << 10;
@@ -127,52 +124,13 @@ impl InFlightBytes {
     }
 }
 
-/// The size of a default [`Room`].
-#[doc(hidden)]
-pub const ROOM_BYTES: usize = 256 << 20;
+#[cfg(test)]
+pub(super) const TEST_POOL_BYTES: usize = 256 << 20;
 
-/// A client's access to the pool for responses. The default one has a budget of its own, and may use all of it.
-///
-/// The released fields `ApiState::room` and `Http2Server::room` hold an account in this form. Other code takes the
-/// [`Account`] itself.
-#[doc(hidden)]
-#[derive(Clone)]
-pub struct Room(Account);
-
-impl Default for Room {
-    fn default() -> Room {
-        Room(Account::unlimited(&MemoryBudget::with_pool_size(Responses, ROOM_BYTES)))
-    }
-}
-
-impl Room {
-    pub fn new(account: Account) -> Room {
-        Room(account)
-    }
-
-    pub fn account(&self) -> &Account {
-        &self.0
-    }
-
-    pub fn try_take(&self, bytes: usize) -> Option<ResponseShare> {
-        self.0.try_reserve_response(bytes)
-    }
-
-    pub async fn take(&self, bytes: usize) -> ResponseShare {
-        self.0.reserve_response(bytes).await
-    }
-
-    pub fn is_wanted(&self) -> bool {
-        self.0.blocks_responses()
-    }
-
-    pub fn is_ample(&self) -> bool {
-        self.0.may_read_ahead()
-    }
-
-    pub fn taken(&self) -> usize {
-        self.0.budget().used(Responses)
-    }
+/// Returns an account that may use the whole pool for responses, of a budget of its own.
+#[cfg(test)]
+pub(super) fn test_account() -> Account {
+    Account::unlimited(&crate::memory::MemoryBudget::with_pool_size(Responses, TEST_POOL_BYTES))
 }
 
 #[cfg(test)]
@@ -183,14 +141,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_response_without_memory_waits_until_others_were_read() {
-        let room = Room::default();
-        let all = Arc::new(room.take(2 * ROOM_BYTES).await);
-        assert_eq!((room.taken(), room.is_wanted()), (ROOM_BYTES, false));
+        let account = test_account();
+        let all = Arc::new(account.reserve_response(2 * TEST_POOL_BYTES).await);
+        assert_eq!((account.budget().used(Responses), account.blocks_responses()), (TEST_POOL_BYTES, false));
         let mut in_flight = InFlightBytes::default();
         let (first, rest) = (in_flight.hold("first".into(), &all), in_flight.hold("rest".into(), &all));
         drop(all);
-        let mut next = Box::pin(room.take(1));
-        assert!(next.as_mut().now_or_never().is_none() && room.is_wanted());
+        let mut next = Box::pin(account.reserve_response(1));
+        assert!(next.as_mut().now_or_never().is_none() && account.blocks_responses());
         drop(first);
         assert!(next.as_mut().now_or_never().is_none(), "a part of the answer is still there");
         let mut taken = poll_fn(|context| in_flight.poll_taken(context));
@@ -198,7 +156,7 @@ mod tests {
         drop(rest);
         assert!(taken.now_or_never().is_some());
         assert!(next.as_mut().now_or_never().is_some());
-        assert!(!room.is_wanted());
-        assert!(room.try_take(ROOM_BYTES).is_some(), "all is free again");
+        assert!(!account.blocks_responses());
+        assert!(account.try_reserve_response(TEST_POOL_BYTES).is_some(), "all is free again");
     }
 }

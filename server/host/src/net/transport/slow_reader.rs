@@ -18,9 +18,6 @@ use std::{
 };
 use tokio::time::{Instant, Sleep, sleep};
 
-#[doc(hidden)]
-pub use crate::compat::aliases::net_transport_slow_reader::*;
-
 /// A client may read nothing of a response for this long.
 pub const UNREAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// The same if other clients wait for memory.
@@ -118,7 +115,7 @@ impl UnreadTimer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::net::transport::response_memory::{ROOM_BYTES, Room};
+    use crate::net::transport::response_memory::{TEST_POOL_BYTES, test_account};
 
     /// Imitates a body with this many parts, whose client reads one part in each `pace`.
     async fn respond(parts: u32, pace: Duration) {
@@ -132,25 +129,25 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_stream_ends_when_its_client_takes_nothing_for_long() {
-        let room = Room::default();
-        let slow = until_abandoned(respond(5, UNREAD_TIMEOUT - CHECK_INTERVAL), room.account());
+        let account = test_account();
+        let slow = until_abandoned(respond(5, UNREAD_TIMEOUT - CHECK_INTERVAL), &account);
         assert_eq!(slow.await, Some(()), "who takes a part now and then gets all");
         let begin = Instant::now();
-        assert_eq!(until_abandoned(respond(5, 3 * UNREAD_TIMEOUT), room.account()).await, None);
+        assert_eq!(until_abandoned(respond(5, 3 * UNREAD_TIMEOUT), &account).await, None);
         assert!(begin.elapsed() <= UNREAD_TIMEOUT + CHECK_INTERVAL, "{:?}", begin.elapsed());
 
-        let idle = until_abandoned(sleep(10 * UNREAD_TIMEOUT), room.account());
+        let idle = until_abandoned(sleep(10 * UNREAD_TIMEOUT), &account);
         assert_eq!(idle.await, Some(()), "nothing is there for its client to take");
 
         // Another response waits for memory.
-        let all = room.take(ROOM_BYTES).await;
+        let all = account.reserve_response(TEST_POOL_BYTES).await;
         let waiting = tokio::spawn({
-            let room = room.clone();
-            async move { drop(room.take(1).await) }
+            let account = account.clone();
+            async move { drop(account.reserve_response(1).await) }
         });
         tokio::task::yield_now().await;
         let begin = Instant::now();
-        assert_eq!(until_abandoned(respond(5, UNREAD_TIMEOUT), room.account()).await, None);
+        assert_eq!(until_abandoned(respond(5, UNREAD_TIMEOUT), &account).await, None);
         assert!(begin.elapsed() <= CONTENDED_UNREAD_TIMEOUT + CHECK_INTERVAL, "{:?}", begin.elapsed());
         drop(all);
         waiting.await.expect("it got its room");

@@ -19,9 +19,6 @@ use std::{
 };
 use tonic::Status;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::net_transport_upload::*;
-
 /// A reader gets at most this much at a time. tonic keeps a buffer of that size for as long as its stream lives.
 const PIECE_BYTES: usize = 4 << 10;
 /// A reader that asks for a frame, and names no size, lets a throttled client send this much.

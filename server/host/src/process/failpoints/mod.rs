@@ -24,9 +24,6 @@ macro_rules! pass {
 pub use pass;
 
 #[cfg(feature = "failpoints")]
-#[doc(hidden)]
-pub use crate::compat::aliases::process_failpoints::*;
-#[cfg(feature = "failpoints")]
 pub use there::*;
 
 #[cfg(feature = "failpoints")]
@@ -46,7 +43,6 @@ mod there {
 
     /// Which setting of the failpoints is wrong.
     #[derive(Debug, thiserror::Error)]
-    #[non_exhaustive]
     pub enum SetupError {
         #[error("fail to parse failpoint: bad failpoint {0:?}")]
         Syntax(String),

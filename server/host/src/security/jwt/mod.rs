@@ -24,9 +24,6 @@ use std::{
     sync::Arc,
 };
 
-#[doc(hidden)]
-pub use crate::compat::aliases::security_jwt::*;
-
 /// A larger token is refused. Normal tokens have a few hundred bytes.
 const TOKEN_BYTES_MAX: usize = 64 << 10;
 /// At most this many verified tokens are cached, so that their signatures are checked only once.

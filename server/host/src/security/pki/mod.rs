@@ -11,10 +11,12 @@ pub mod params;
 pub mod renewal;
 pub mod token;
 
+pub use ca_files::{CaFiles, ca_chain, is_ca_key_missing};
+
 use super::tls::load::{TlsError, certificates};
-use cairn_engine::internal::{FileAccess, ReplaceOptions, TempName, replace_file};
+use cairn_engine::io::{FileAccess, ReplaceOptions, TempName, replace_file};
 use cairn_insight::MembersFile;
-use cairn_tls::internal::explain_unusable_private_key;
+use cairn_tls::explain_unusable_private_key;
 use rcgen::KeyPair;
 use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};

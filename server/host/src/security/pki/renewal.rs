@@ -11,10 +11,8 @@ use super::{
     authority::{Authority, authority_id, key_id},
     params,
 };
-use crate::security::tls::{
-    load::TlsError,
-    x509::{self, CertificateInfo},
-};
+use crate::security::tls::load::TlsError;
+use cairn_tls::x509::{self, CertificateInfo};
 use rcgen::{
     ExtendedKeyUsagePurpose::{self, ClientAuth, ServerAuth},
     KeyPair, PublicKeyData as _,

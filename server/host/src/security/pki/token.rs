@@ -8,11 +8,9 @@
 //! Never     leaves this member, so a token needs no quorum and no Raft log entry.
 
 use super::{PkiDir, authority::CERTIFICATES_FILE};
-use crate::security::tls::{
-    load::{TlsError, certificates},
-    x509::{DAY_S, unix_seconds},
-};
+use crate::security::tls::load::{TlsError, certificates};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+use cairn_tls::x509::{DAY_S, unix_seconds};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use std::{

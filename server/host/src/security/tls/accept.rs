@@ -6,8 +6,9 @@
 //! Holds     a slow handshake delays no other, because each runs on its connection's own task.
 //! Never     serves a request.
 
-use super::{ListenerTls, handshake_error::HandshakeError, reverse, settings, x509, x509::CertificateInfo};
+use super::{ListenerTls, handshake_error::HandshakeError, reverse, settings};
 use crate::dns::resolve_peer;
+use cairn_tls::x509::{self, CertificateInfo};
 use futures_util::{StreamExt as _, stream};
 use rustls::{pki_types::CertificateDer, server::Acceptor};
 use std::{
@@ -23,9 +24,6 @@ use tokio::{
     time::timeout,
 };
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake, server::TlsStream};
-
-#[doc(hidden)]
-pub use crate::compat::aliases::security_tls_accept::*;
 
 /// The time from the accepted connection to the end of the handshake.
 pub const HANDSHAKE_LIMIT: Duration = Duration::from_secs(10);

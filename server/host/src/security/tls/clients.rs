@@ -6,11 +6,8 @@
 //!           is, and a client's is not (TL-14). The operator can turn this off.
 //! Never     reads a file.
 
-use super::{
-    policy::{CertificatePolicy, PolicyViolation},
-    x509,
-};
-use cairn_tls::{ConnectionSide, TrustStore, check_tls12, check_tls13};
+use super::policy::{CertificatePolicy, PolicyViolation};
+use cairn_tls::{ConnectionSide, TrustStore, check_tls12, check_tls13, x509};
 use rustls::{
     DigitallySignedStruct, DistinguishedName, Error, SignatureScheme,
     client::danger::HandshakeSignatureValid,

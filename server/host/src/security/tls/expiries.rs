@@ -5,10 +5,8 @@
 //! Holds     at most [`CLIENTS_MAX`] clients are remembered: those whose certificates expire first.
 //! Never     accepts or refuses a certificate.
 
-use super::{
-    load::{TlsError, certificates},
-    x509::{self, CertificateInfo, DAY_S},
-};
+use super::load::{TlsError, certificates};
+use cairn_tls::x509::{self, CertificateInfo, DAY_S};
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},

@@ -18,9 +18,6 @@ use std::{
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::security_tls_gather::*;
-
 /// Held records are written once they reach this size.
 const HELD_BYTES: usize = 64 << 10;
 /// After a write of at least this size, more writes usually follow.

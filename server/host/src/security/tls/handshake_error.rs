@@ -4,15 +4,12 @@
 //! Owns      the texts. Operators and test suites search the log for Go's words (TL-7).
 //! Never     sends the other end more than the TLS alert.
 
-use super::{policy::PolicyViolation, x509::CertificateInfo};
+use super::policy::PolicyViolation;
 use crate::log::json;
-use cairn_tls::{ChainError, describe_error};
+use cairn_tls::{ChainError, describe_error, x509::CertificateInfo};
 use rustls::{AlertDescription, CertificateError, Error, PeerIncompatible};
 use std::io;
 use tracing::{Level, event};
-
-#[doc(hidden)]
-pub use crate::compat::aliases::security_tls_handshake_error::*;
 
 /// A failed handshake, for the log.
 #[derive(Clone, Debug, Default)]

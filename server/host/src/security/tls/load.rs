@@ -11,11 +11,11 @@ use super::{
     policy::CertificatePolicy,
     servers::ServerVerifier,
     settings::{self, AllowedSubjects, DialTlsSettings, ListenerTlsSettings, ServerTrust, TlsProtocol},
-    x509::{self, CertificateInfo},
 };
 use cairn_tls::{
     AcceptAnyServer, ChainCertificate, ConnectionSide, IdentityError, TrustStore, certified_key,
-    internal::parse_certificates,
+    parse_certificates,
+    x509::{self, CertificateInfo},
 };
 use rustls::{
     ClientConfig, ServerConfig,
@@ -32,9 +32,6 @@ use std::{
     sync::Arc,
 };
 use zeroize::Zeroizing;
-
-#[doc(hidden)]
-pub use crate::compat::aliases::security_tls_load::*;
 
 /// Why the files cannot be used for TLS.
 #[derive(Debug, thiserror::Error)]

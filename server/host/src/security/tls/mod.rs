@@ -25,16 +25,11 @@ pub mod settings;
 #[cfg(test)]
 mod table;
 
-#[doc(hidden)]
-pub use crate::compat::aliases::security_tls::*;
-/// Reads certificates.
-pub mod x509 {
-    #[doc(hidden)]
-    pub use crate::compat::aliases::security_tls_x509::*;
-    pub use cairn_tls::x509::*;
-}
+pub use policy::revocation_of;
 
 use crate::{log::json, security::file_stamps::FileStamps};
+use cairn_tls::x509;
+use cairn_tls::x509::CertificateInfo;
 use expiries::{CertificateExpiry, ClientExpiries};
 use load::TlsError;
 use parking_lot::Mutex;
@@ -42,7 +37,6 @@ use settings::{DialTlsSettings, ListenerTlsSettings};
 use std::{path::Path, time::SystemTime};
 use tokio::sync::watch;
 use tracing::{info, warn};
-use x509::CertificateInfo;
 
 /// The TLS settings for the listeners of one kind.
 pub type ListenerTls = ReloadingTls<ListenerTlsSettings>;

@@ -5,8 +5,8 @@
 //! Holds     the checks run in the handshake, so a refused caller cannot send a request.
 //! Never     reads a file.
 
-use super::{ListenerTls, settings::AllowedSubjects, x509};
-use cairn_tls::check_host;
+use super::{ListenerTls, settings::AllowedSubjects};
+use cairn_tls::{check_host, x509};
 use futures_util::future::BoxFuture;
 use rustls::{
     CertificateError, Error, OtherError,

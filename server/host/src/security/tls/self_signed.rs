@@ -6,7 +6,7 @@
 //! Never     generates a certificate unless `--auto-tls` or `--peer-auto-tls` is set.
 
 use super::load::TlsError;
-use cairn_engine::internal::{FileAccess, ReplaceOptions, TempName, replace_file};
+use cairn_engine::io::{FileAccess, ReplaceOptions, TempName, replace_file};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose,
     PKCS_ECDSA_P521_SHA512,

@@ -9,9 +9,6 @@ use cairn_syntax::UnknownName;
 use rustls::{CipherSuite, SupportedProtocolVersion, version};
 use std::{path::PathBuf, str::FromStr};
 
-#[doc(hidden)]
-pub use crate::compat::aliases::security_tls_settings::*;
-
 /// TLS for the listeners of one kind, for clients or for peers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ListenerTlsSettings {

@@ -20,7 +20,7 @@ use cairn_core::{
     ClusterId, MemberId,
     divergence::{StartComparison, compare_at_start},
 };
-use cairn_engine::internal::without_advice;
+use cairn_engine::without_advice;
 use cairn_mvcc::{HASHED_STORE_BYTES_MAX, OpError, Reader, Revision, SCHEMA};
 use std::time::Duration;
 use tracing::{error, info, warn};

@@ -21,11 +21,7 @@ use crate::{
         wire::{FrameReader, SNAPSHOT},
     },
 };
-use cairn_core::{
-    ClusterId, LogIndex, MemberId,
-    internal::{BootError, PeerRecord},
-    repair,
-};
+use cairn_core::{ClusterId, LogIndex, MemberId, PeerRecord, boot::BootError, repair};
 use cairn_engine::Options;
 use cairn_host::net::transport::{body::ResponseBody, upload::IncomingBody};
 use cairn_proto::etcdserverpb as pb;

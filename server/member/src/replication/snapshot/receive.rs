@@ -23,7 +23,7 @@ use crate::{
         wire::{FrameReader, Hello, Welcome, frame},
     },
 };
-use cairn_core::{MemberId, internal::Health};
+use cairn_core::{MemberId, replica::Health};
 use cairn_engine::{failpoints::failpoint, snapshot::SnapshotReceiver};
 use cairn_host::net::transport::{body::ResponseBody, upload::IncomingBody};
 use http::{Response, StatusCode};

@@ -23,7 +23,7 @@ use crate::{
     },
 };
 use bytes::Bytes;
-use cairn_core::{LogIndex, MemberId, boot::draw, internal::Input};
+use cairn_core::{LogIndex, MemberId, boot::draw, replica::Input};
 use cairn_engine::{
     page::PAGE_BYTES,
     snapshot::{Snapshot, StreamPosition},

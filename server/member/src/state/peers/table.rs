@@ -25,8 +25,10 @@ use crate::{
 };
 use cairn_core::{
     MemberId,
-    internal::Input,
-    replica::message::{MessageKind, PeerMessage},
+    replica::{
+        Input,
+        message::{MessageKind, PeerMessage},
+    },
 };
 use parking_lot::{Mutex, RwLock};
 use std::{
@@ -133,17 +135,6 @@ impl Peers {
 
     pub(crate) fn get(&self, id: u64) -> Option<Arc<Peer>> {
         self.table.read().get(&id).cloned()
-    }
-
-    /// Sends each message or drops it. Returns the peers that did not get their entries.
-    #[doc(hidden)]
-    #[deprecated = "a member sends its messages itself"]
-    pub fn send(&self, messages: impl Iterator<Item = PeerMessage>) -> Vec<u64> {
-        let unreachable = |message| match message {
-            ReplicaMessage::Input(Input::Unreachable { peer }) => Some(peer),
-            _ => None,
-        };
-        self.dispatch(messages).into_iter().filter_map(unreachable).collect()
     }
 
     /// Sends each message or drops it. Returns what the replica has to know: proposals that were not sent, and peers
@@ -282,11 +273,6 @@ impl Peers {
     pub fn hang_up(&self) {
         let table = std::mem::take(&mut *self.table.write());
         table.into_values().for_each(|peer| peer.hang_up());
-    }
-
-    /// Returns the index after which the receivers of snapshots need every entry.
-    pub fn log_floor(&self) -> u64 {
-        self.holds.floor(|_| 0)
     }
 }
 

@@ -5,7 +5,8 @@
 //! Never     changes a user or a role itself.
 
 use super::{ServiceResult, authorize, respond, service::service};
-use crate::{api::grpc::auth::authenticate, member::RpcError};
+use crate::api::grpc::auth::authenticate;
+use cairn_member::RpcError;
 use cairn_proto::etcdserverpb::*;
 use tonic::{Code, Request};
 

@@ -9,15 +9,12 @@ use super::{ServiceResult, authorize, service::service};
 use crate::{
     api::grpc::{GrpcCall, status::RpcStatus},
     enrollment::membership::{MemberPki, PkiError},
-    security::pki::authority::CERTIFICATES_FILE,
 };
-use cairn_core::{
-    internal::ABORT_UNDER_WAY,
-    registry::{self, AuthorityRecord, MEMBER_TOO_OLD, RegistryChange},
-};
+use cairn_core::registry::{self, ABORT_UNDER_WAY, AuthorityRecord, MEMBER_TOO_OLD, RegistryChange};
+use cairn_host::security::pki::authority::CERTIFICATES_FILE;
 use cairn_insight::{
     AuthorityFacts, CertificateList, CertificateListRequest, RevokeRequest, RotateRequest, RotationStep,
-    SignRequest, SignResponse, certificates_server, message,
+    SignRequest, SignResponse, certificates_server,
 };
 use rcgen::SubjectPublicKeyInfo;
 use std::time::Duration;
@@ -92,7 +89,7 @@ service!(
             );
             let certificate = pki.sign_for_user(&user, &key, Duration::from_secs(ttl_s)).await?;
             let authority = pki.with_files(|dir| dir.read(CERTIFICATES_FILE)).await.map_err(PkiError::from)?;
-            Ok(Response::new(message!(SignResponse { certificate, authority: authority.to_string() })))
+            Ok(Response::new(SignResponse { certificate, authority: authority.to_string(),  }))
         }
 
         async fn list_certificates(

@@ -16,12 +16,11 @@ use super::{
 use crate::{
     api::grpc::{GrpcCall, status::RpcStatus},
     audit::CallAudit,
-    member::{Member, WatchStream},
-    net::transport::body::WhenUnread,
 };
 use bytes::Bytes;
+use cairn_host::net::transport::body::WhenUnread;
 use cairn_insight::audit::AuditOperation;
-use cairn_member::internal::{PendingWrite, untracked};
+use cairn_member::{Member, PendingWrite, WatchStream, untracked};
 use cairn_proto::{
     errors,
     etcdserverpb::{self as pb, request_op::Request as Op, watch_request::RequestUnion},

@@ -5,7 +5,7 @@
 //! Never     checks anything itself: `ApiState` knows whether the member serves.
 
 use super::{DetachedStream, ServiceResult, authorize, respond, respond_with_stream, service::service};
-use crate::net::transport::body::WhenUnread;
+use cairn_host::net::transport::body::WhenUnread;
 use cairn_proto::{
     errors,
     health::{health_check_response::ServingStatus, *},

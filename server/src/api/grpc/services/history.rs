@@ -7,15 +7,13 @@
 use super::{
     ServiceResult, authorize, maintenance::defragment, respond, respond_with_stream, service::service,
 };
-use crate::{
-    api::grpc::status::{RpcStatus, UNKNOWN},
-    net::transport::body::WhenUnread,
-};
+use crate::api::grpc::status::{RpcStatus, UNKNOWN};
+use cairn_host::net::transport::body::WhenUnread;
 use cairn_insight::{
     BaseRequest, BaseResponse, ChangesRequest, ChangesResponse, EraseRequest, EraseResponse, TimesRequest,
     TimesResponse, history_server,
 };
-use cairn_member::internal::{ErasureError, erase_member};
+use cairn_member::ErasureError;
 use futures_util::{TryStreamExt as _, stream};
 use tonic::{Request, codegen::BoxStream};
 use tracing::{info, warn};
@@ -42,7 +40,7 @@ service!(
         async fn erase(&self, request: Request<EraseRequest>) -> ServiceResult<EraseResponse> {
             let call = authorize(&request)?;
             info!("starting erasure");
-            let report = erase_member(&call.member).await.map_err(|error| {
+            let report = call.member.erase().await.map_err(|error| {
                 warn!(%error, "failed to erase");
                 match error {
                     ErasureError::Member(error) => RpcStatus::from(error),

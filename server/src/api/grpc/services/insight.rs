@@ -8,8 +8,8 @@ use super::{ServiceResult, authorize, respond, respond_with_stream, service::ser
 use crate::{
     api::grpc::status::RpcStatus,
     insight::{search_audit_logs, usage},
-    net::transport::body::WhenUnread,
 };
+use cairn_host::net::transport::body::WhenUnread;
 use cairn_insight::*;
 use futures_util::TryStreamExt as _;
 use tonic::{Request, Response, codegen::BoxStream};
@@ -44,9 +44,9 @@ service!(
             });
             respond(changes.await.flatten().map(|changes| {
                 let changes = changes.into_iter().map(|(revision, is_deletion)| {
-                    message!(KeyChange { revision, is_deletion, second: call.member.second_of(revision) })
+                    KeyChange { revision, is_deletion, second: call.member.second_of(revision),  }
                 });
-                message!(RevisionsResponse { changes: changes.collect() })
+                RevisionsResponse { changes: changes.collect(),  }
             }))
         }
 

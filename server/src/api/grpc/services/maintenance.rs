@@ -15,9 +15,9 @@ use crate::{
         },
     },
     config::DaemonOptions,
-    member::{Member, MemberStatus},
-    net::transport::body::WhenUnread,
 };
+use cairn_host::net::transport::body::WhenUnread;
+use cairn_member::{Member, MemberStatus};
 use cairn_proto::{errors, etcdserverpb::*};
 use futures_util::{TryStreamExt as _, stream};
 use tonic::{Request, Response};

@@ -28,8 +28,8 @@ use super::{
     message::{EncodedMessage, decode_error, frame_header},
     status::{INTERNAL, RpcStatus},
 };
-use crate::net::transport::body::WhenUnread;
 use bytes::Bytes;
+use cairn_host::net::transport::body::WhenUnread;
 use cairn_insight::{certificates_server, history_server, insight_server, settings_server};
 use cairn_proto::{
     errors,

@@ -6,10 +6,10 @@
 //! Never     applies a value: each member does, from the registry.
 
 use super::{ServiceResult, authorize, service::service};
-use crate::{api::grpc::status::RpcStatus, member::Member};
+use crate::api::grpc::status::RpcStatus;
 use cairn_core::registry::{RegistryChange, SettingsChange};
-use cairn_insight::{SettingsRequest, SettingsResponse, message, settings_server};
-use cairn_member::internal::{ClusterSetting, ValueError};
+use cairn_insight::{SettingsRequest, SettingsResponse, settings_server};
+use cairn_member::{ClusterSetting, Member, ValueError};
 use cairn_syntax::{format_size, nearest};
 use tonic::{Request, Response, Status};
 use tracing::info;
@@ -44,7 +44,7 @@ fn check(member: &Member, name: &str, value: &str) -> Result<String, SettingErro
         });
     };
     if value.is_empty() {
-        check_quota(member, setting, crate::member::config::QUOTA_BYTES_DEFAULT.unsigned_abs())?;
+        check_quota(member, setting, cairn_member::config::QUOTA_BYTES_DEFAULT.unsigned_abs())?;
         return Ok(String::new());
     }
     if setting == ClusterSetting::CertificateHosts && member.registry().authority.is_none() {
@@ -77,11 +77,11 @@ service!(
                 *value = checked.map_err(|reason| Status::invalid_argument(format!("cairn: {reason}")))?;
             }
             if !values.is_empty() {
-                let change = message!(SettingsChange { values: values.clone(), is_automatic });
+                let change = SettingsChange { values: values.clone(), is_automatic,  };
                 call.member.change_registry(RegistryChange::Settings(change)).await.map_err(RpcStatus::from)?;
                 info!(?values, by = call.member.caller_name().as_deref(), "changed settings of the cluster");
             }
-            Ok(Response::new(message!(SettingsResponse { values: call.member.registry().settings.clone() })))
+            Ok(Response::new(SettingsResponse { values: call.member.registry().settings.clone(),  }))
         }
     }
 );

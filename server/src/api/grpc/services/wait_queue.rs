@@ -13,7 +13,7 @@ use crate::api::{
     wait_until_true,
 };
 use bytes::Bytes;
-use cairn_member::internal::{WatchEvent, WatchInput};
+use cairn_member::{WatchEvent, WatchInput};
 use cairn_proto::{
     errors,
     etcdserverpb::{

@@ -6,10 +6,10 @@
 //! Never     shows a password or a key.
 
 use super::{PageFrame, PageRequest, PageResult, RenderMemory, data_page};
-use crate::member::printable;
 use askama::Template;
 use cairn_core::limits::{LimitList, LimitStatus, ListRequest};
 use cairn_insight::{CertificateList, CertificateListRequest, CertifiedKey, text::grouped};
+use cairn_member::printable;
 use cairn_proto::{etcdserverpb as pb, policy::Rpc};
 use cairn_syntax::format_size;
 use jiff::Timestamp;

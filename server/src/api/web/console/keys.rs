@@ -10,8 +10,7 @@ use crate::api::web::local_call::internal;
 use askama::Template;
 use bytes::Bytes;
 use cairn_insight::{
-    KeyChange, RevisionsRequest, RevisionsResponse, UsageNode, UsageRequest, UsageResponse, message,
-    text::grouped,
+    KeyChange, RevisionsRequest, RevisionsResponse, UsageNode, UsageRequest, UsageResponse, text::grouped,
 };
 use cairn_proto::{errors, etcdserverpb as pb, mvccpb::KeyValue, policy::Rpc};
 use cairn_syntax::{escape_bytes, format_size};
@@ -90,8 +89,13 @@ fn crumbs(name: &[u8]) -> Vec<Link> {
 pub(super) async fn tree(page: &PageRequest) -> PageResult {
     let prefix = page.query.bytes("prefix");
     let start = page.query.bytes("start");
-    let request =
-        message!(UsageRequest { prefix: prefix.clone(), start, by_name: true, children_max: ROWS_PER_PAGE });
+    let request = UsageRequest {
+        prefix: prefix.clone(),
+        start,
+        by_name: true,
+        children_max: ROWS_PER_PAGE,
+        ..Default::default()
+    };
     let mut responses = page.client.send(Rpc::Usage, request).await?;
     let mut last = UsageResponse::default();
     while let Some(response) = responses.message().await? {
@@ -114,7 +118,7 @@ pub(super) async fn tree(page: &PageRequest) -> PageResult {
 
 pub(super) async fn key(page: &PageRequest) -> PageResult {
     let key = page.query.bytes("key");
-    let request = message!(RevisionsRequest { key: key.clone() });
+    let request = RevisionsRequest { key: key.clone() };
     let changes = page.client.unary::<RevisionsResponse>(Rpc::Revisions, request).await?.changes;
     let wanted = page.query.text("revision").parse().unwrap_or(i64::MAX);
     let Some(at) = changes.iter().position(|change| change.revision <= wanted) else {

@@ -4,8 +4,8 @@
 //! Owns      the few fields of Kubernetes' two encodings that this needs.
 //! Never     decodes the rest of an object.
 
-use crate::member::printable;
 use bytes::Bytes;
+use cairn_member::printable;
 use prost::Message;
 use serde_json::Value;
 

@@ -8,7 +8,7 @@
 //! Never     counts the finished page: `text::counted` does, before the task waits for anything.
 
 use super::LocalClient;
-use crate::memory::{MemoryPool, Reservation};
+use cairn_host::memory::{MemoryPool, Reservation};
 
 /// The lines of a value and of its difference, with a part for each byte, and the page with a tag around each part.
 const RENDER_BYTES_MAX: usize = 12 << 20;

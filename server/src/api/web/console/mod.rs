@@ -24,12 +24,10 @@ use super::{
     error, gateway::http_status, has_known_host, header_text, is_from_other_site, is_own_origin,
     local_call::LocalClient, text_response, upload::RequestBody, wrong_method,
 };
-use crate::{
-    api::{ApiState, RemoteClient},
-    member::printable,
-    net::transport::body::ResponseBody,
-};
+use crate::api::{ApiState, RemoteClient};
 use askama::Template;
+use cairn_host::net::transport::body::ResponseBody;
+use cairn_member::printable;
 use cairn_proto::{errors, policy::Route};
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use memory::RenderMemory;

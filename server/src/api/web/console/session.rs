@@ -8,13 +8,11 @@
 //! Never     writes a session to disk, or lets it outlive its token.
 
 use super::{LocalClient, PageFrame, PageRequest, PageResult, Query, redirect, small_page};
-use crate::{
-    api::web::local_call::internal,
-    member::{Caller, printable},
-    net::transport::body::ResponseBody,
-};
+use crate::api::web::local_call::internal;
 use askama::Template;
 use aws_lc_rs::constant_time::verify_slices_are_equal;
+use cairn_host::net::transport::body::ResponseBody;
+use cairn_member::{Caller, printable};
 use cairn_proto::{errors, etcdserverpb as pb, policy::Rpc};
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use parking_lot::Mutex;

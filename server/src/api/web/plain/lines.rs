@@ -6,11 +6,9 @@
 //! Never     holds more of a list than one chunk.
 
 use super::{query::KeyQuery, typed_response, with_revision};
-use crate::{
-    api::web::{local_call::LocalClient, text::body_after},
-    net::transport::body::ResponseBody,
-};
+use crate::api::web::{local_call::LocalClient, text::body_after};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use cairn_host::net::transport::body::ResponseBody;
 use cairn_proto::{
     errors,
     etcdserverpb::{self as pb, watch_request::RequestUnion},

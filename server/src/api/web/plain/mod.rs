@@ -18,14 +18,12 @@ use super::{
     upload::{RequestBody, ReservedBody},
     wrong_method,
 };
-use crate::{
-    api::ApiState,
-    net::transport::{
-        body::{ResponseBody, WhenUnread},
-        response_memory::FREE_BYTES,
-    },
-};
+use crate::api::ApiState;
 use bytes::Bytes;
+use cairn_host::net::transport::{
+    body::{ResponseBody, WhenUnread},
+    response_memory::FREE_BYTES,
+};
 use cairn_proto::{
     errors,
     etcdserverpb::{

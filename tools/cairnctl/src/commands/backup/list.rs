@@ -17,10 +17,10 @@ use crate::{
 use cairn_backup::{
     archive::{
         catalog::{Catalog, LineCatalog, Span},
+        cluster_name,
         name::{LineId, ObjectName},
     },
     files::folder::{self, BackupFile},
-    internal::cluster_name,
     moment::{short_time, utc_time, zone_name},
     storage::BackupStorage,
 };

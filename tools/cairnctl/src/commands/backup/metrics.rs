@@ -7,7 +7,7 @@
 
 use crate::failure::{Failure, Outcome};
 use cairn_backup::files::folder::BackupFile;
-use cairn_engine::internal::{FileAccess, ReplaceOptions, TempName, replace_file};
+use cairn_engine::io::{FileAccess, ReplaceOptions, TempName, replace_file};
 use cairn_syntax::MetricsText;
 use hyper::{Response, StatusCode, header::CONTENT_TYPE, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;

@@ -24,7 +24,7 @@ use crate::{
     report::{EventReporter, JSON},
 };
 use cairn_backup::storage::is_url;
-use cairn_insight::{ChangesRequest, message};
+use cairn_insight::ChangesRequest;
 use source::READ_FLAGS;
 use std::path::Path;
 
@@ -102,8 +102,9 @@ fn is_forgotten_target(call: &Invocation, word: &str) -> bool {
 async fn forget(call: &Invocation) -> Outcome {
     let report = EventReporter::new(&call.values)?;
     let client = call.client().await?;
-    let response =
-        client.soon(client.history().changes(message!(ChangesRequest { forgets_backup: true }))).await?;
+    let response = client
+        .soon(client.history().changes(ChangesRequest { forgets_backup: true, ..Default::default() }))
+        .await?;
     if response.history_id.is_none() {
         return Err(Failure::error(
             "this server is an older Cairn: it forgets a backup by itself, after a day",

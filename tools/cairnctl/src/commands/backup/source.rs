@@ -43,12 +43,11 @@ pub async fn open_reader(
     goal: Option<Moment>,
     client: Option<&Client>,
 ) -> Outcome<BackupReader> {
-    let mut options = ReadOptions::default();
-    options.decoder = ObjectDecoder::new(values.explicit("identity-file"))?;
+    let decoder = ObjectDecoder::new(values.explicit("identity-file"))?;
     let line = values.explicit("line").map(|line| line.parse()).transpose();
-    options.line =
+    let line =
         line.map_err(|_| Failure::arguments("--line takes an id as `cairnctl backup list` shows it"))?;
-    options.goal = goal;
+    let mut options = ReadOptions { decoder, line, goal, ..ReadOptions::default() };
     if let Some(client) = client {
         options.cluster = Some(cluster_history(client).await?);
         if matches!(goal, Some(Moment::Ago(_))) {

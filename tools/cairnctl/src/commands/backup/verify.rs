@@ -20,15 +20,16 @@ use crate::{
     report::EventReporter,
     source,
 };
-use cairn_backup::archive::{
-    name::LineId,
-    point::{RestorePoint, is_same_access},
-    reader::{BackupReader, ReadError},
-    rebuild::RebuiltPoint,
-};
 use cairn_backup::{
+    archive::{
+        ScrubReport,
+        name::LineId,
+        point::{RestorePoint, is_same_access},
+        reader::{BackupReader, ReadError},
+        rebuild::RebuiltPoint,
+        scrub_line,
+    },
     files::{SnapshotFile, folder},
-    internal::{ScrubReport, scrub_line},
     moment::Moment,
     storage::BackupStorage,
 };

@@ -16,7 +16,7 @@ use crate::{
     interrupt::until_signal,
     json::Object,
 };
-use cairn_core::internal::{ABORT_UNSUPPORTED, NOTHING_TO_ABORT};
+use cairn_core::registry::{ABORT_UNSUPPORTED, NOTHING_TO_ABORT};
 use cairn_insight::{AuthorityFacts, Presence, RotationStep, text::listed};
 use std::time::{Duration, Instant};
 use tokio::time::sleep;

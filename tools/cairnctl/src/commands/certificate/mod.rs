@@ -21,7 +21,7 @@ use crate::{
     report::JSON,
     table,
 };
-use cairn_insight::{CertificateList, CertificateListRequest, CertifiedKey, RevokeRequest, message};
+use cairn_insight::{CertificateList, CertificateListRequest, CertifiedKey, RevokeRequest};
 use jiff::Timestamp;
 
 pub const COMMANDS: &[CommandSpec] = &[
@@ -143,8 +143,7 @@ async fn revoke(call: Invocation) -> Outcome {
             ));
         }
     };
-    let revoked =
-        client.soon(client.certificates().revoke(message!(RevokeRequest { id: key.id.clone() }))).await?;
+    let revoked = client.soon(client.certificates().revoke(RevokeRequest { id: key.id.clone() })).await?;
     if is_json {
         return print_json(&revoked);
     }

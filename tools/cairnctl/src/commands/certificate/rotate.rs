@@ -17,9 +17,9 @@ use crate::{
     report::EventReporter,
     table,
 };
-use cairn_core::internal::ABORT_UNDER_WAY;
+use cairn_core::registry::ABORT_UNDER_WAY;
 use cairn_insight::{
-    AuthorityFacts, CertifiedKey, ClusterFacts, MemberFacts, Presence, RotateRequest, RotationStep, message,
+    AuthorityFacts, CertifiedKey, ClusterFacts, MemberFacts, Presence, RotateRequest, RotationStep,
     text::{listed, shell_word},
 };
 use cairn_proto::etcdserverpb::AuthUserListRequest;
@@ -128,7 +128,7 @@ impl Rotation {
     }
 
     pub async fn step(&self, step: RotationStep, id: &str) -> Outcome<AuthorityFacts> {
-        let request = message!(RotateRequest { step: step.into(), authority_id: id.to_owned() });
+        let request = RotateRequest { step: step.into(), authority_id: id.to_owned() };
         self.client
             .read(async || self.client.certificates().rotate(request.clone()).await.map_err(explained))
             .await

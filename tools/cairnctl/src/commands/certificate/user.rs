@@ -16,10 +16,10 @@ use crate::{
     print::{self, OutputFormat},
 };
 use cairn_core::registry::{KEY_REVOKED, authority_id};
-use cairn_engine::internal::{FileAccess, ReplaceOptions, replace_file};
-use cairn_insight::{SignRequest, SignResponse, message};
+use cairn_engine::io::{FileAccess, ReplaceOptions, replace_file};
+use cairn_insight::{SignRequest, SignResponse};
 use cairn_proto::{errors, etcdserverpb as pb};
-use cairn_tls::internal::explain_unusable_private_key;
+use cairn_tls::explain_unusable_private_key;
 use rcgen::{KeyPair, PublicKeyData as _};
 use std::{
     fs::{self, DirBuilder},
@@ -123,9 +123,7 @@ async fn is_of_other_cluster(call: &Invocation, client: &Client, pem: &str) -> O
 async fn sign(call: &Invocation, client: &Client, user: &str, key: &KeyPair) -> Outcome<SignResponse> {
     let public_key = key.subject_public_key_info().into();
     let ttl_s = call.values.duration(TTL.name).as_secs();
-    client
-        .soon(client.certificates().sign(message!(SignRequest { user: user.to_owned(), public_key, ttl_s })))
-        .await
+    client.soon(client.certificates().sign(SignRequest { user: user.to_owned(), public_key, ttl_s })).await
 }
 
 /// Returns the client URLs of all voters. Endpoints that are not those of members, such as a load balancer, stay.

@@ -17,7 +17,7 @@ use crate::{
 };
 use cairn_engine_tool::progress::{Progress, ProgressUnit};
 use cairn_insight::{
-    UsageNode, UsageRequest, UsageResponse, message,
+    UsageNode, UsageRequest, UsageResponse,
     text::{grouped, percent},
 };
 use cairn_syntax::escape_bytes;
@@ -30,12 +30,13 @@ const APPROXIMATE: &str =
 pub async fn run(call: Invocation) -> Outcome {
     let is_json = check_usage(&call, 1)?;
     let with_history = !call.values.switch("live-only");
-    let request = message!(UsageRequest {
+    let request = UsageRequest {
         prefix: call.arguments.first().map(|prefix| raw::bytes(prefix)).unwrap_or_default().into(),
         depth: bounded_flag(&call, "depth", 4)?,
         children_max: bounded_flag(&call, "top", 200)?,
         with_history,
-    });
+        ..Default::default()
+    };
     let (root, response) = fetch(&call, request).await?;
     if is_json {
         let mut json = node_json(&root, with_history);

@@ -15,7 +15,6 @@ use cairn_client::{Endpoint, race::HEAD_START};
 use cairn_insight::{
     Alarm, ClusterFacts, FactsRequest, MemberFacts, Presence, Role, StoreFacts, TakeoverPhase,
     diagnosis::{Diagnosis, Finding, Severity},
-    message,
 };
 use cairn_proto::{errors, etcdserverpb as pb};
 use cairn_syntax::escape_bytes;
@@ -198,7 +197,7 @@ async fn facts_by_etcd_api(
         };
         client.channel.idle_timeout(MEMBER_TIMEOUT, status).await.ok()
     });
-    let mut facts = message!(ClusterFacts { cluster_id: format!("{:x}", header.cluster_id) });
+    let mut facts = ClusterFacts { cluster_id: format!("{:x}", header.cluster_id), ..Default::default() };
     for (member, status) in list.members.iter().zip(join_all(statuses).await) {
         let mut member_facts = match status {
             // An advertised address such as `localhost` may lead to another member.
@@ -229,26 +228,28 @@ async fn facts_by_etcd_api(
 }
 
 fn absent(presence: Presence, error: &str) -> MemberFacts {
-    message!(MemberFacts { presence: presence.into(), error: escape_bytes(error.as_bytes()) })
+    MemberFacts { presence: presence.into(), error: escape_bytes(error.as_bytes()), ..Default::default() }
 }
 
 fn facts_in(status: &pb::StatusResponse, used_bytes: u64) -> MemberFacts {
-    message!(MemberFacts {
+    MemberFacts {
         version: escape_bytes(status.version.as_bytes()),
         leader_id: if status.leader == 0 { String::new() } else { format!("{:x}", status.leader) },
         term: status.raft_term,
         applied_index: status.raft_applied_index,
         revision: status.header.unwrap_or_default().revision,
-        store: Some(message!(StoreFacts { used_bytes, quota_bytes: status.db_size_quota.max(0) as u64 })),
-    })
+        store: Some(StoreFacts {
+            used_bytes,
+            quota_bytes: status.db_size_quota.max(0) as u64,
+            ..Default::default()
+        }),
+        ..Default::default()
+    }
 }
 
 /// Reads an alarm from an error of a status, such as `memberID:7 alarm:NOSPACE`.
 fn alarm_in(error: &str) -> Option<Alarm> {
     let field = |name| error.split_whitespace().find_map(|word| word.strip_prefix(name));
     let member_id: u64 = field("memberID:").and_then(|id| id.parse().ok()).unwrap_or_default();
-    Some(message!(Alarm {
-        kind: escape_bytes(field("alarm:")?.as_bytes()),
-        member_id: format!("{member_id:x}")
-    }))
+    Some(Alarm { kind: escape_bytes(field("alarm:")?.as_bytes()), member_id: format!("{member_id:x}") })
 }

@@ -21,7 +21,7 @@ use crate::{
 };
 use cairn_core::Version;
 use cairn_engine_tool::tasks;
-use cairn_takeover::internal::{check_database_is_current, resolve_data_dir};
+use cairn_takeover::{check_database_is_current, resolve_data_dir};
 use std::{
     fs::{File, TryLockError},
     path::{Path, PathBuf},

@@ -19,11 +19,11 @@ use cairn_core::Command;
 use cairn_core::founders::name_of;
 use cairn_core::lessor::StoredLease;
 use cairn_core::state::lease_entry;
+use cairn_engine::embedded::EmbeddedKind;
 use cairn_engine::inspect::Store;
-use cairn_engine::internal::{EmbeddedKind, EntryPool, ReplaceOptions, StoreExt as _, replace_file};
-use cairn_engine::wal::{self, LogPart, Salvage};
-use cairn_mvcc::internal::SalvagePlan;
-use cairn_mvcc::{Batch, SCHEMA, SmallTree};
+use cairn_engine::io::{ReplaceOptions, replace_file};
+use cairn_engine::wal::{self, EntryPool, LogPart, Salvage};
+use cairn_mvcc::{Batch, SCHEMA, SalvagePlan, SmallTree};
 use cairn_proto::membershippb::Member;
 use prost::Message as _;
 

@@ -5,7 +5,7 @@
 //! Never     leaves out a lost key.
 
 use cairn_engine::inspect::{HiddenKeys, Store};
-use cairn_mvcc::internal::{KeyLoss, StoreLoss};
+use cairn_mvcc::{KeyLoss, StoreLoss};
 use serde::ser::SerializeMap as _;
 use serde::{Serialize, Serializer};
 

@@ -19,8 +19,9 @@ mod streams;
 #[cfg(test)]
 mod tests;
 
-pub use crate::compat::http2_server::Http2Server;
+pub use acceptor::Http2Acceptor;
 pub use adapter::adapt;
+pub use eviction::MisplacedStream;
 #[cfg(any(test, feature = "test-support"))]
 pub use flow::STREAM_BYTES;
 
@@ -42,9 +43,6 @@ use tokio::{
     task::yield_now,
     time::{Instant, Sleep},
 };
-
-#[doc(hidden)]
-pub use crate::compat::aliases::net_transport_http2::*;
 
 /// A turn stops reading after this many bytes.
 const READ_BYTES: usize = 64 << 10;

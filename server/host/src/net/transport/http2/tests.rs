@@ -7,7 +7,7 @@ use super::{
 };
 use crate::memory::{Account, MemoryBudget, MemoryPool};
 use crate::net::transport::{
-    body::ResponseBody, connection::ConnectionState, reply::one_message, response_memory::Room,
+    body::ResponseBody, connection::ConnectionState, reply::one_message, response_memory::test_account,
     slow_reader::UNREAD_TIMEOUT,
 };
 use bytes::Bytes;
@@ -54,21 +54,21 @@ struct Client {
 
 impl Client {
     async fn of(handler: fn(&RequestHead, IncomingBody) -> BoxFuture<'static, ServiceResponse>) -> Client {
-        Client::in_room(Room::default(), handler).await
+        Client::with_account(test_account(), handler).await
     }
 
-    async fn in_room(
-        room: Room,
+    async fn with_account(
+        account: Account,
         handler: fn(&RequestHead, IncomingBody) -> BoxFuture<'static, ServiceResponse>,
     ) -> Client {
         let ((socket, reader), (writer, writes)) = (tokio::io::duplex(1 << 20), mpsc::unbounded_channel());
         tokio::spawn(async move {
             let settings = Settings { streams_max: 1_000, pings: PingPolicy::Counted(1), keep_alive: None };
-            let (server, socket) = (
-                Http2Server { settings, debts: None, room: Arc::new(room) },
-                tokio::io::join(reader, Writes(writer)),
-            );
-            server.serve(socket, PREFACE, &ConnectionState::default(), handler, Box::pin(pending())).await
+            let (server, socket) =
+                (Http2Acceptor { settings, debts: None }, tokio::io::join(reader, Writes(writer)));
+            server
+                .serve(socket, PREFACE, &account, &ConnectionState::default(), handler, Box::pin(pending()))
+                .await
         });
         let mut client = Client { socket, writes, unsent: Vec::new() };
         client.frame(SETTINGS, 0, 0, &[]);
@@ -200,7 +200,7 @@ async fn streams_beyond_the_share_are_refused_before_they_begin_and_the_client_h
         BEGUN.fetch_add(1, Relaxed);
         pending().boxed()
     };
-    let mut client = Client::in_room(Room::new(Account::new(&budget, "a")), handler).await;
+    let mut client = Client::with_account(Account::new(&budget, "a"), handler).await;
     client.requests(500, END_STREAM);
     assert_eq!(client.exchange(SETTINGS).await.iter().sum::<usize>(), 1);
     assert_eq!((BEGUN.load(Relaxed), budget.stats(MemoryPool::Streams).rejections), (464, 36));
@@ -214,7 +214,7 @@ async fn streams_beyond_the_share_are_refused_before_they_begin_and_the_client_h
 #[tokio::test(start_paused = true)]
 async fn an_unread_watch_ends_only_when_another_client_waits_for_its_memory() {
     let budget = MemoryBudget::new(64 << 20);
-    let mut client = Client::in_room(Room::new(Account::new(&budget, "a")), |_, _| {
+    let mut client = Client::with_account(Account::new(&budget, "a"), |_, _| {
         let responses = stream::repeat_with(|| {
             Ok::<_, tonic::Status>(http_body::Frame::data(Bytes::from(vec![0; 1 << 20])))
         });
@@ -290,10 +290,11 @@ async fn serve_one(
     frame::write(&mut first, frame::WINDOW_UPDATE, 0, 0, &[64, 0, 0, 0]);
     tokio::spawn(async move {
         let settings = Settings { streams_max: 1, pings: PingPolicy::Counted(1), keep_alive: None };
-        let server = Http2Server { settings, debts: None, room: Arc::new(Room::new(account)) };
+        let server = Http2Acceptor { settings, debts: None };
         let socket = tokio::io::join(reader, VectoredWrites { writes, bytes_left });
         let traffic = ConnectionState::default();
-        let mut served = std::pin::pin!(server.serve(socket, &first, &traffic, handler, pending().boxed()));
+        let mut served =
+            std::pin::pin!(server.serve(socket, &first, &account, &traffic, handler, pending().boxed()));
         // Each poll is one turn.
         let counted = poll_fn(|context| {
             counter.fetch_add(1, Relaxed);

@@ -16,7 +16,7 @@ use cairn_backup::{
     Result,
     writer::{BaseStream, Cluster},
 };
-use cairn_host::{internal::CaFiles, security::pki::PkiDir};
+use cairn_host::security::pki::{CaFiles, PkiDir};
 use cairn_insight::{BaseRequest, BaseResponse, ChangeBatch, ChangesRequest, ChangesResponse};
 use futures_util::{FutureExt as _, StreamExt as _, future::LocalBoxFuture, stream};
 use std::{

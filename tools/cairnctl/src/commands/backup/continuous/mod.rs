@@ -23,7 +23,7 @@ use cairn_backup::{
     storage::BackupStorage,
     writer::{BackupWriter, WriterOptions},
 };
-use cairn_host::{internal::CaFiles, security::pki::PkiDir};
+use cairn_host::security::pki::{CaFiles, PkiDir};
 use cluster::RemoteCluster;
 use output::{BackupOutput, summary};
 use std::{pin::pin, rc::Rc, time::Duration};

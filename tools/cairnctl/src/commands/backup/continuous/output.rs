@@ -113,7 +113,6 @@ impl BackupOutput {
                 self.line("failed", fields, format!("failed to {}: {error}", work_of(part)))
             }
             BackupEvent::Recovered => self.line("recovered", fields, "going on again".to_owned()),
-            other => self.line("other", fields, format!("{other:?}")),
         }
     }
 

@@ -17,7 +17,6 @@ use cairn_engine_tool::progress::{Progress, ProgressUnit};
 use cairn_insight::{
     AuditQuery, AuditResult,
     audit::{AuditFileError, AuditLine, AuditOperation, AuditSearch, LIMIT_MAX},
-    message,
     text::counted,
 };
 use cairn_proto::keys::end_of_prefix;
@@ -100,7 +99,7 @@ fn query(call: &Invocation) -> Outcome<AuditQuery> {
     };
     let only_deletions = call.values.switch("deleted");
     let limit = bounded_flag(call, "limit", LIMIT_MAX)?;
-    Ok(message!(AuditQuery { key: key.into(), range_end: range_end.into(), only_deletions, limit }))
+    Ok(AuditQuery { key: key.into(), range_end: range_end.into(), only_deletions, limit })
 }
 
 async fn search_members(call: &Invocation, query: AuditQuery) -> Outcome<Vec<AuditResult>> {
