@@ -231,7 +231,7 @@ fn lists_histories_and_preloads_wait_once_for_many_values() {
 #[test]
 fn scrubs_hashes_copies_and_purges_leave_the_cache_as_it_was() {
     let mut cold = ColdStore::new();
-    let hash = cold.reader.hash_kv_anew(0).expect("a hash");
+    let hash = cold.reader.hash_kv_uncached(0).expect("a hash");
     cold.evict();
     let resident = cold.resident_keys();
     assert!((1..KEYS / 20).contains(&resident), "{resident} keys");
@@ -246,7 +246,7 @@ fn scrubs_hashes_copies_and_purges_leave_the_cache_as_it_was() {
     }
     let calls = thread_count("syscr") - calls;
     assert!(calls < KEYS as u64 / 16, "{calls} reads for about {} leaves", KEYS / 8);
-    assert_eq!(io::uncached(|| cold.reader.hash_kv_anew(0)).expect("a hash"), hash);
+    assert_eq!(io::uncached(|| cold.reader.hash_kv_uncached(0)).expect("a hash"), hash);
     let file = StdVfs.open(&cold.path, OpenHow::Read).expect("the store");
     file.read_uncached(&mut vec![0; file.size().expect("a length") as usize], 0).expect("read");
     assert_eq!(cold.resident_keys(), resident);

@@ -56,8 +56,8 @@ impl Reader {
     ///
     /// # Errors
     /// [`OpError::FutureRevision`]; [`OpError::Compacted`] below the compact revision.
-    pub fn hash_kv_anew(&self, revision: i64) -> Result<HashDone, OpError> {
-        self.hash_whole(|| self.scan_anew(revision))
+    pub fn hash_kv_uncached(&self, revision: i64) -> Result<HashDone, OpError> {
+        self.hash_whole(|| self.scan_uncached(revision))
     }
 
     /// Returns the remembered hashes of compactions, sorted by revision.
@@ -75,10 +75,10 @@ impl Reader {
             let revision = self.revision()?;
             return Ok(HashScan::known(HashDone { revision, ..done }));
         }
-        self.scan_anew(revision)
+        self.scan_uncached(revision)
     }
 
-    fn scan_anew(&self, revision: i64) -> Result<HashScan, OpError> {
+    fn scan_uncached(&self, revision: i64) -> Result<HashScan, OpError> {
         loop {
             // A negative revision hashes nothing, and needs nothing that a compaction removes.
             let reading = self.read_at(revision)?;

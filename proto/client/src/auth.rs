@@ -81,7 +81,7 @@ impl TokenCache {
                 tokio::spawn(timeout(UNATTENDED_LOGIN_MAX, login.clone()));
             }
             match login.await {
-                // The other call may have had less patience, or other endpoints.
+                // The other call may have had a shorter timeout, or other endpoints.
                 Err(_) if !is_own => {}
                 result => return result,
             }

@@ -108,7 +108,7 @@ fn a_store_that_went_through_etcds_database_gives_the_same_hash_at_every_revisio
             (revision, compact)
         );
         for at in compact.max(1)..=revision {
-            let (was, is) = (was.hash_kv_anew(at), is.hash_kv_anew(at));
+            let (was, is) = (was.hash_kv_uncached(at), is.hash_kv_uncached(at));
             assert_eq!(is.expect("hashes").hash, was.expect("hashes").hash, "seed {seed}, revision {at}");
         }
         assert_eq!(is.keys_of_lease(5).expect("reads"), was.keys_of_lease(5).expect("reads"));

@@ -49,7 +49,7 @@ impl Host {
             staggered: true,
             seed: 1,
             boot_nonce: 99,
-            patience_ms: 7_000,
+            request_timeout_ms: 7_000,
             applied: 0,
             voters: vec![1],
             learners: vec![2],

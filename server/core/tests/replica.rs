@@ -33,7 +33,7 @@ fn config(log: &MemLog, applied: u64, voters: Vec<u64>) -> ReplicaConfig {
         staggered: true,
         seed: 1,
         boot_nonce: 99,
-        patience_ms: 7_000,
+        request_timeout_ms: 7_000,
         applied,
         voters,
         learners: Vec::new(),

@@ -60,7 +60,7 @@ pub struct MemberOptions {
     /// name.
     pub names: BTreeMap<String, String>,
     /// How this member reaches the others.
-    pub reach: PeerDialer,
+    pub dialer: PeerDialer,
     /// Without it, this member opens no connection for a peer that cannot dial it.
     pub callbacks: Option<CallbackQueue>,
     pub max_request_bytes: usize,
@@ -111,7 +111,7 @@ impl MemberOptions {
             known_peers: BTreeMap::new(),
             named_peers: Vec::new(),
             names: BTreeMap::new(),
-            reach: PeerDialer::default(),
+            dialer: PeerDialer::default(),
             callbacks: None,
             max_request_bytes: default_of("max-request-bytes"),
             max_txn_ops: default_of("max-txn-ops"),

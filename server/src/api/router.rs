@@ -161,7 +161,7 @@ async fn route_peer(
         (None, Some(receiver)) => receiver.serve(request).await,
         // A witness has no data to tell of.
         (None, None) => match api.takeover.as_ref().and_then(|takeover| takeover.witness()) {
-            Some(witness) if [wire::TALK, wire::SNAPSHOT].contains(&request.uri().path()) => {
+            Some(witness) if [wire::RAFT_STREAM, wire::SNAPSHOT].contains(&request.uri().path()) => {
                 peers::serve_from(&witness, address, is_certified, request).await
             }
             _ => web::starting(),

@@ -151,7 +151,7 @@ async fn admitted(response: &PeerResponse, own_urls: &[String]) -> Option<Bootst
 
 /// Empties the directory of a member that never got anything from its cluster. The process then restarts, and asks for
 /// another admission.
-pub(super) fn begin_anew(options: &MemberOptions) -> DaemonExit {
+pub(super) fn restart_empty(options: &MemberOptions) -> DaemonExit {
     if let Err(error) = offline::clear_data_dir(options) {
         // The next start comes to the same end, and tries again.
         warn!(%error, "cannot empty the data directory");

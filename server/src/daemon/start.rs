@@ -357,7 +357,7 @@ async fn open(
     match Member::open(member.clone(), observer.clone()).await {
         // The member was joining a cluster, and stopped before it received anything from it.
         Err(StartError::Boot(BootError::FirstEntry(_))) if api.members_file.is_some() => {
-            return Err(StartAbort::Exit(listed::begin_anew(&member)));
+            return Err(StartAbort::Exit(listed::restart_empty(&member)));
         }
         Err(StartError::Boot(BootError::FirstEntry(_))) if !options.found_cluster => {}
         Err(StartError::Boot(error)) if needs_peer_store(&error) && !options.force_new_cluster => {
@@ -387,7 +387,7 @@ fn member_options(options: &DaemonOptions, plan: BootstrapPlan, dialer: PeerDial
         bootstrap::other_peer_urls(options).flatten().chain(&options.others_named).cloned().collect();
     member.names = bootstrap::names_by_url(options);
     member.peer_urls = bootstrap::founder_urls(options).to_vec();
-    member.reach = dialer;
+    member.dialer = dialer;
     member.seed = seed();
     member
 }

@@ -46,7 +46,7 @@ enum Obstacle {
     #[error("{0}")]
     Refused(RpcError),
     #[error("the cluster has not responded in time")]
-    Late,
+    TimedOut,
 }
 
 /// Returns the list if it excludes this member now.
@@ -131,7 +131,7 @@ async fn try_to_leave(member: &Member, list: &MemberList, listed: &InitialCluste
         info!("this member is not listed, and has left the cluster");
         Ok(())
     };
-    timeout(ATTEMPT_TIMEOUT, attempt).await.unwrap_or(Err(Obstacle::Late))
+    timeout(ATTEMPT_TIMEOUT, attempt).await.unwrap_or(Err(Obstacle::TimedOut))
 }
 
 /// Returns an index that every member has reached by now, if it keeps up.

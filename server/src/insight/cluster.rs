@@ -187,7 +187,7 @@ async fn request<M: Message + Default>(
             StatusCode::NOT_FOUND => Err(PeerError::Older),
             _ => Err(failed(&response.body)),
         },
-        Err(ConnectError::Late) => Err(PeerError::Silent),
+        Err(ConnectError::TimedOut) => Err(PeerError::Silent),
         Err(error) => Err(failed(error.to_string().as_bytes())),
     }
 }

@@ -298,7 +298,7 @@ impl Takeover {
         self.warm_up_etcd(url).await;
         let began = Instant::now();
         while began.elapsed() < CATCH_UP_TIME {
-            match self.while_answering(url, fetch_hash(&self.options.reach, url, revision)).await {
+            match self.while_answering(url, fetch_hash(&self.options.dialer, url, revision)).await {
                 Ok(Err(HashError::Behind)) => sleep(CATCH_UP_POLL).await,
                 result => return result.map_err(|error| HashError::Failed(error.to_string()))?,
             }

@@ -48,13 +48,13 @@ impl Takeover {
     /// Describes what was compared, and what was not.
     ///
     /// # Errors
-    /// The obstacle, if a member still lacks a change after `patience`.
-    pub(super) async fn check_convergence(&self, patience: Duration) -> Result<String, String> {
+    /// The obstacle, if a member still lacks a change after `time_limit`.
+    pub(super) async fn check_convergence(&self, time_limit: Duration) -> Result<String, String> {
         let earlier = self.fetch_all_counters().await;
         let began = Instant::now();
         let mut later = earlier.clone();
         while later.iter().any(|one| earlier.iter().any(|other| one.lacks_change_of(other))) {
-            if began.elapsed() > patience {
+            if began.elapsed() > time_limit {
                 later.sort_by(|one, other| one.name.cmp(&other.name));
                 return Err(format!(
                     "the voters differ ({}): rehearse again, in case one only lags. If the difference stays, replace \

@@ -193,7 +193,7 @@ impl Takeover {
         let revision = self.files()?.position().revision;
         let response = match self.early_hash_at(url, revision) {
             Some(early) => Ok(early),
-            None => self.while_answering(url, fetch_hash(&self.options.reach, url, revision)).await.ok()?,
+            None => self.while_answering(url, fetch_hash(&self.options.dialer, url, revision)).await.ok()?,
         };
         let theirs = match response {
             Ok(theirs) => theirs,

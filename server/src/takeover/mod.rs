@@ -180,7 +180,7 @@ impl Takeover {
             auth_digest: files.as_ref().and_then(AuthDigest::of),
             forwarder: Forwarder::new(options, dialer, cluster_id, auth_enabled),
             options: MemberOptions {
-                reach: dialer.clone(),
+                dialer: dialer.clone(),
                 named_peers: options.others_named.clone(),
                 ..options.member.clone()
             },

@@ -105,7 +105,7 @@ impl Takeover {
                 continue;
             }
             // The peers try each URL in turn, so one that works is enough.
-            let error = probe_http2(&self.options.reach, url, timeouts).await.err()?;
+            let error = probe_http2(&self.options.dialer, url, timeouts).await.err()?;
             obstacle = Some(format!(
                 "{url} does not carry HTTP/2, which Cairn's peers use ({error}): let its proxy pass TCP through, or \
                  put etcd back"

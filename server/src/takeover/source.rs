@@ -103,8 +103,8 @@ impl Takeover {
 
     /// Returns whether this member's database differs from the source's, and is not merely old. `None` if that is unknown.
     async fn contradicts_source(&self, origin: &Origin, own: DatabasePosition) -> Option<bool> {
-        let patience = self.options.peer_timeouts().request();
-        let source = timeout(patience, self.call_source::<Report>(origin, None)).await.ok()?.ok()?;
+        let time_limit = self.options.peer_timeouts().request();
+        let source = timeout(time_limit, self.call_source::<Report>(origin, None)).await.ok()?.ok()?;
         let database = source.position?;
         if database.contradicts(own) || source.committed_bound.is_some_and(|bound| bound.cannot_reach(own)) {
             return Some(true);

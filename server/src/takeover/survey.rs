@@ -250,7 +250,7 @@ impl Takeover {
         let mut members = None;
         let mut version = None;
         if matches!(answer, Err(CallError::Etcd)) {
-            let dialer = &self.options.reach;
+            let dialer = &self.options.dialer;
             let (listed, reported, is_etcd) = tokio::join!(
                 fetch_members(dialer, &url, timeout),
                 fetch_version(dialer, &url, timeout),

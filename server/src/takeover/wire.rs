@@ -161,7 +161,7 @@ impl Takeover {
         let request = PeerRequest { cluster_id: self.cluster_id, step, attempt_id, waiting_attempt_id };
         let body = request.encode_to_vec().into();
         let response =
-            request_peer(&self.options.reach, url, Method::POST, TAKEOVER_PATH, &[], body, timeout).await;
+            request_peer(&self.options.dialer, url, Method::POST, TAKEOVER_PATH, &[], body, timeout).await;
         let response = response.map_err(|error| CallError::Failed(error.to_string()))?;
         match response.status {
             StatusCode::OK => M::decode(response.body).map_err(|error| CallError::Failed(error.to_string())),

@@ -334,7 +334,7 @@ impl HistoryCopy {
     pub fn prove(&mut self, expected: ScopedHash) -> Result<()> {
         let (revision, floor) = self.revisions()?;
         let actual = if expected.scope.is_whole {
-            let hash = self.store.reader().hash_kv_anew(revision)?.hash;
+            let hash = self.store.reader().hash_kv_uncached(revision)?.hash;
             Some(ScopedHash { scope: HashScope { revision, floor, is_whole: true }, hash })
         } else {
             self.unproven

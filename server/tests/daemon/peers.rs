@@ -13,7 +13,7 @@ use crate::{
 use bytes::Bytes;
 use cairn_core::replica::message::{MessageKind, PeerEntry, PeerMessage};
 use cairn_member::transport::wire::{
-    Hello, MESSAGES_MAX, MessageBatch, SNAPSHOT, TALK, body, frame, raw_frame,
+    Hello, MESSAGES_MAX, MessageBatch, RAFT_STREAM, SNAPSHOT, body, frame, raw_frame,
 };
 use cairn_proto::etcdserverpb as pb;
 use cairn_tests::request::put;
@@ -118,14 +118,24 @@ fn who_is_no_member_is_refused_before_a_message_is_read() {
         let unknown = "error sender not found: neither ";
         let mut refused = 0;
         for (path, hello, code, text) in [
-            (TALK, stranger.clone(), 404, unknown),
+            (RAFT_STREAM, stranger.clone(), 404, unknown),
             (SNAPSHOT, stranger.clone(), 404, unknown),
-            (TALK, Hello { from: 0, ..stranger.clone() }, 404, unknown),
-            (TALK, Hello { cluster_id: 7, ..member.clone() }, 412, "cluster ID mismatch: this is "),
+            (RAFT_STREAM, Hello { from: 0, ..stranger.clone() }, 404, unknown),
+            (RAFT_STREAM, Hello { cluster_id: 7, ..member.clone() }, 412, "cluster ID mismatch: this is "),
             (SNAPSHOT, Hello { cluster_id: 7, ..member.clone() }, 412, "cluster ID mismatch: this is "),
-            (TALK, Hello { to: other, ..member.clone() }, 403, "cannot process message to mismatch member: "),
-            (TALK, Hello { from: stranger.to, ..member.clone() }, 403, "cannot process message to mismatch "),
-            (TALK, wide, 400, "a frame of "),
+            (
+                RAFT_STREAM,
+                Hello { to: other, ..member.clone() },
+                403,
+                "cannot process message to mismatch member: ",
+            ),
+            (
+                RAFT_STREAM,
+                Hello { from: stranger.to, ..member.clone() },
+                403,
+                "cannot process message to mismatch ",
+            ),
+            (RAFT_STREAM, wide, 400, "a frame of "),
         ] {
             let call = Call::open(&urls.peer, path, vec![frame(&hello), beat.clone()]).await;
             let status = call.status;
@@ -159,13 +169,14 @@ fn who_is_no_member_is_refused_before_a_message_is_read() {
         }
         // For a while, the member remembers that no one knew the first caller.
         let second = Hello { from: STRANGER + 1, ..stranger };
-        let call = Call::open(&urls.peer, TALK, vec![frame(&second), beat.clone()]).await;
+        let call = Call::open(&urls.peer, RAFT_STREAM, vec![frame(&second), beat.clone()]).await;
         assert_eq!(call.status, 404);
         let told = call.end().await;
         assert!(told.contains("no member that could vouch for it answers"), "{told}");
         let alone = Members::start(1, &[]);
         let sole = alone.urls(0);
-        let call = Call::open(&sole.peer, TALK, vec![frame(&hello(&sole, STRANGER).await), beat]).await;
+        let call =
+            Call::open(&sole.peer, RAFT_STREAM, vec![frame(&hello(&sole, STRANGER).await), beat]).await;
         assert_eq!(call.status, 404);
         assert!(call.end().await.starts_with(unknown));
     });
@@ -218,7 +229,7 @@ fn what_no_member_sends_ends_its_connection_and_nothing_else() {
             ("a wrong checksum", Bytes::from_static(&[0, 0, 0, 0, 1, 0, 0, 0, 0, 7])),
         ];
         for (at, (what, bytes)) in nonsense.iter().enumerate() {
-            let call = Call::open(&urls.peer, TALK, vec![frame(&hello)]).await;
+            let call = Call::open(&urls.peer, RAFT_STREAM, vec![frame(&hello)]).await;
             assert_eq!(call.status, 200, "{what}: it is one of them");
             call.frames.send(bytes.clone()).await.expect("there is room");
             // This end keeps the body open, so only the other end can end the call.
@@ -248,7 +259,7 @@ async fn request_upgrade(url: &str, hello: &Hello) -> (u16, BufReader<TcpStream>
     let body = frame(hello);
     let fields =
         format!("host: m\r\nconnection: upgrade\r\nupgrade: cairn-frames\r\ncontent-length: {}", body.len());
-    let head = format!("POST {TALK} HTTP/1.1\r\n{fields}\r\n\r\n");
+    let head = format!("POST {RAFT_STREAM} HTTP/1.1\r\n{fields}\r\n\r\n");
     stream.write_all(&[head.as_bytes(), &body].concat()).await.expect("it reads");
     let mut stream = BufReader::new(stream);
     let mut head = String::new();
@@ -426,7 +437,7 @@ fn one_member_has_few_connections_to_another() {
         let hello = frame(&hello(&urls, gone).await);
         let mut calls = Vec::new();
         for _ in 0..8 {
-            calls.push(Call::open(&urls.peer, TALK, vec![hello.clone()]).await);
+            calls.push(Call::open(&urls.peer, RAFT_STREAM, vec![hello.clone()]).await);
         }
         let newest = calls.split_off(2);
         for call in calls {

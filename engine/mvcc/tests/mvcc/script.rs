@@ -83,7 +83,8 @@ fn one(world: &mut World, line: &str) -> Result<String, OpError> {
         }
         "hash" | "anew" => {
             let revision = words.number();
-            let done = if word == "hash" { reader.hash_kv(revision) } else { reader.hash_kv_anew(revision) }?;
+            let done =
+                if word == "hash" { reader.hash_kv(revision) } else { reader.hash_kv_uncached(revision) }?;
             let (at, compact) = (done.hash_revision, done.compact_revision);
             format!("rev {}: {} at {at} compact {compact}", done.revision, done.hash)
         }

@@ -84,7 +84,7 @@ pub fn boot<A, R>(config: BootConfig) -> Result<BootedMember<A, R>, BootError> {
         staggered: true,
         seed: draw(config.seed, 2),
         boot_nonce: draw(config.seed, 3),
-        patience_ms: request_timeout_ms(config.heartbeat_ms, config.election_ms),
+        request_timeout_ms: request_timeout_ms(config.heartbeat_ms, config.election_ms),
         applied: applied.index.0,
         voters,
         learners,

@@ -83,7 +83,7 @@ pub struct ReplicaConfig {
     /// Distinguishes the read contexts of this boot from those of an earlier one.
     pub boot_nonce: u64,
     /// How long a proposal or a read waits for a leader's answer (RT-5).
-    pub patience_ms: u64,
+    pub request_timeout_ms: u64,
     /// The last applied entry, and the voters and learners at that entry.
     pub applied: u64,
     pub voters: Vec<u64>,
@@ -230,7 +230,7 @@ impl<W, R> Replica<W, R> {
             staggered: config.staggered,
             election_ticks: config.election_ticks,
             timeout: config.election_ticks,
-            timeout_ms: config.patience_ms,
+            timeout_ms: config.request_timeout_ms,
             backoff: ElectionBackoff::default(),
             failover: None,
             health: HealthMonitor::new(config.election_ticks),

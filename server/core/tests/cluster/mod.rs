@@ -60,7 +60,7 @@ fn replica(id: u64, log: &Arc<MemLog>, applied: u64, voters: Vec<u64>) -> Replic
         staggered: true,
         seed: id,
         boot_nonce: id,
-        patience_ms: 7_000,
+        request_timeout_ms: 7_000,
         applied,
         voters,
         learners: Vec::new(),

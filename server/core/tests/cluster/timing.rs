@@ -38,7 +38,7 @@ fn config(seed: u64, applied: u64, voters: Vec<u64>, promise: Promise) -> Replic
         staggered: true,
         seed,
         boot_nonce: seed,
-        patience_ms: 7_000,
+        request_timeout_ms: 7_000,
         applied,
         voters,
         learners: Vec::new(),

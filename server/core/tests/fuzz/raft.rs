@@ -96,7 +96,7 @@ impl Member {
             staggered: true,
             seed: id,
             boot_nonce: id,
-            patience_ms: 7_000,
+            request_timeout_ms: 7_000,
             applied: 0,
             voters: Vec::new(),
             learners: Vec::new(),

@@ -233,22 +233,23 @@ impl StoreReader {
         self: &Arc<Self>,
         client: ClientId,
         revision: i64,
-        anew: bool,
+        is_fresh: bool,
     ) -> Result<HashDone, RpcError> {
         let is_of_revision = |done: &HashDone| done.hash_revision == revision && revision != 0;
-        if !anew && self.reader.compaction_hashes().iter().any(is_of_revision) {
+        if !is_fresh && self.reader.compaction_hashes().iter().any(is_of_revision) {
             return self.read(client, true, move |reader| reader.hash_kv(revision)).await;
         }
         let reads = self.clone();
         let make = move |permit| async move {
             let scan = move |reader: &Reader| {
-                let done = if anew { reader.hash_kv_anew(revision) } else { reader.hash_kv(revision) };
+                let done =
+                    if is_fresh { reader.hash_kv_uncached(revision) } else { reader.hash_kv(revision) };
                 drop(permit);
                 Ok(done)
             };
             reads.read(client, true, scan).await?.map_err(|error| reads.rpc_error(error))
         };
-        self.hashing.request(HashRequest { revision, anew }, make).await
+        self.hashing.request(HashRequest { revision, is_fresh }, make).await
     }
 
     /// Returns the refusal for a snapshot or a base that could not be made, and reports corruption that is the cause.

@@ -112,7 +112,7 @@ impl DirWatcher {
         Ok(watcher)
     }
 
-    /// Learns the files anew, and forgets the copy. This listing causes events too, which it drops.
+    /// Learns the files again, and forgets the copy. This listing causes events too, which it drops.
     fn list_files(&mut self) {
         let entries = self.dirs.values().flat_map(fs::read_dir).flatten().flatten();
         self.files = entries.map(|entry| entry.path()).filter(|path| path.is_file()).collect();

@@ -101,7 +101,7 @@ async fn connect(shared: &SharedState, peer: MemberId, url: String) -> Option<Up
     let SharedState { options, cluster, .. } = shared;
     let revocations = cluster.revocations.load(Ordering::Acquire);
     let opening = Upstream::open(
-        &options.reach,
+        &options.dialer,
         &url,
         options.peer_timeouts(),
         cluster.identity_for(peer),

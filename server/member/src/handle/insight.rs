@@ -149,7 +149,7 @@ impl Member {
         timeout: Duration,
     ) -> Result<PeerResponse, ConnectError> {
         let cluster = &self.shared().cluster;
-        let dialer = &self.shared().options.reach;
+        let dialer = &self.shared().options.dialer;
         let peers = other_members(&cluster.view(), cluster.member_id.0);
         let headers = cluster.identity_for(id).headers();
         let urls = peers.into_iter().find(|peer| peer.id == id.0).map(|peer| peer.urls).unwrap_or_default();

@@ -120,10 +120,10 @@ impl Member {
                 reason => return StartError::Again(reason),
             })
         };
-        let mut led = self.shared().life.led.subscribe();
+        let mut knows_leader = self.shared().life.knows_leader.subscribe();
         tokio::select! {
             // The sender lives as long as the member.
-            _ = led.wait_for(|led| *led) => {}
+            _ = knows_leader.wait_for(|is_known| *is_known) => {}
             reason = self.shared().life.wait_ended() => return Err(ended(reason).await),
         }
         pass!("beforePublishing");

@@ -38,7 +38,7 @@ impl Member {
 
     /// Returns the dialer with which a member calls its peers.
     pub fn dialer(&self) -> &PeerDialer {
-        &self.shared().options.reach
+        &self.shared().options.dialer
     }
 
     /// Returns 0 while the member knows no leader.
@@ -123,6 +123,6 @@ impl Member {
     pub async fn ask_peer_url(&self, url: &str, path: &str) -> Result<PeerResponse, ConnectError> {
         let options = &self.shared().options;
         let timeout = options.peer_timeouts().request();
-        request_peer(&options.reach, url, Method::GET, path, &[], Bytes::new(), timeout).await
+        request_peer(&options.dialer, url, Method::GET, path, &[], Bytes::new(), timeout).await
     }
 }

@@ -85,5 +85,5 @@ pub(crate) async fn voters_with_space(
     let mut peers = other_members(&cluster.view(), cluster.member_id.0);
     peers.retain(|peer| voters.contains(&peer.id));
     let timeout = options.peer_timeouts().request();
-    peers_with_space(&options.reach, cluster.cluster_id, cluster.member_id, &peers, timeout).await
+    peers_with_space(&options.dialer, cluster.cluster_id, cluster.member_id, &peers, timeout).await
 }

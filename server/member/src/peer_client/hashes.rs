@@ -43,18 +43,18 @@ pub enum HashKind {
     /// The hash that a compaction left, or none.
     Remembered,
     /// The hash that the store gives now.
-    Anew,
+    Fresh,
 }
 
 /// A question to peers.
 pub struct HashQuery {
-    pub reach: PeerDialer,
+    pub dialer: PeerDialer,
     pub cluster: ClusterId,
     /// The member that asks.
     pub own: MemberId,
     pub revision: i64,
-    pub which: HashKind,
-    pub patience: Duration,
+    pub kind: HashKind,
+    pub timeout: Duration,
 }
 
 /// Why there is no hash of a peer.
@@ -86,14 +86,13 @@ impl HashQuery {
         let identity = PeerIdentity { cluster: self.cluster, from: self.own, to: MemberId(peer.id) };
         let mut headers = vec![("content-type", "application/json".to_owned())];
         headers.extend(identity.headers());
-        let body = json!({ "revision": self.revision, "remembered": self.which == HashKind::Remembered });
+        let body = json!({ "revision": self.revision, "remembered": self.kind == HashKind::Remembered });
         let body = Bytes::from(body.to_string());
         let mut reason = HashError::NoAddress;
         for url in &peer.urls {
-            let dialer = &self.reach;
+            let dialer = &self.dialer;
             let body = body.clone();
-            let request =
-                http::request_peer(dialer, url, Method::GET, HASH_KV, &headers, body, self.patience);
+            let request = http::request_peer(dialer, url, Method::GET, HASH_KV, &headers, body, self.timeout);
             match request
                 .await
                 .map_err(|error| HashError::Connect(error.into()))
@@ -152,14 +151,8 @@ mod tests {
     fn only_a_hash_of_this_cluster_at_this_revision_counts() {
         let cluster = ClusterId(0xab);
         let (dialer, timeout) = (PeerDialer::default(), Duration::from_secs(1));
-        let query = HashQuery {
-            reach: dialer,
-            cluster,
-            own: MemberId(1),
-            revision: 7,
-            which: HashKind::Anew,
-            patience: timeout,
-        };
+        let query =
+            HashQuery { dialer, cluster, own: MemberId(1), revision: 7, kind: HashKind::Fresh, timeout };
         let read = |status: u16, id: Option<&'static str>, body: &str| {
             let mut headers = HeaderMap::new();
             if let Some(id) = id {

@@ -39,7 +39,7 @@ pub(crate) async fn is_left_behind(
         let request = http::request_peer(dialer, url, Method::GET, PROGRESS, &headers, Bytes::new(), timeout);
         match request.await {
             Ok(response) => return response.body == LEFT_BEHIND,
-            Err(error) => has_timed_out |= matches!(error, ConnectError::Late),
+            Err(error) => has_timed_out |= matches!(error, ConnectError::TimedOut),
         }
     }
     has_timed_out

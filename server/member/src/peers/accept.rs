@@ -28,7 +28,7 @@ use crate::{
             KNOWS_REGISTRY, KNOWS_TARGETS, LEADER_PRIORITY, NAMES_ITSELF, OFFERS_UPGRADE, TAKEOVER_TAG,
         },
         upgrade,
-        wire::{FrameError, FrameReader, Hello, MessageBatch, RESEND, SNAPSHOT, TALK, frame},
+        wire::{FrameError, FrameReader, Hello, MessageBatch, RAFT_STREAM, RESEND, SNAPSHOT, frame},
     },
 };
 use bytes::Bytes;
@@ -52,7 +52,7 @@ use tokio::{sync::mpsc, time::timeout};
 
 /// Returns whether `path` belongs to the peer service.
 pub fn is_ours(path: &str) -> bool {
-    path == TALK || path == SNAPSHOT || path == RESEND
+    path == RAFT_STREAM || path == SNAPSHOT || path == RESEND
 }
 
 /// Serves a request of a peer.
@@ -104,7 +104,7 @@ pub async fn serve(
     shared.peers.features.set_knows_compression(hello.from, knows_compression);
     frames.allow(frame_bytes_max(&shared.options));
     match &path[..] {
-        TALK => {
+        RAFT_STREAM => {
             shared.peers.features.set_leader_priority(hello.from, priority.unwrap_or_default());
             shared.peers.note_own_urls(&hello);
             if let Some(peer) = shared.peers.get(hello.from) {

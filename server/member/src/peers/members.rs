@@ -120,7 +120,7 @@ async fn hash_kv(member: &Member, request: Request<IncomingBody>) -> Response<Re
     // etcd's members do not send this field (HASH-10).
     let which = match body["remembered"].as_bool() {
         Some(true) => Some(HashKind::Remembered),
-        Some(false) => Some(HashKind::Anew),
+        Some(false) => Some(HashKind::Fresh),
         None => None,
     };
     match member.parts.maintenance.hash_for_peer(&member.client, revision, which).await {

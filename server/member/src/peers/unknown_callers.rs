@@ -104,7 +104,7 @@ fn not_found(reason: String) -> PeerRejection {
 }
 
 async fn lookup_caller(shared: &SharedState, lookup_urls: &BTreeSet<String>, about: u64) -> PeerLookup {
-    let dialer = &shared.options.reach;
+    let dialer = &shared.options.dialer;
     let timeout = shared.options.peer_timeouts().election();
     let mut responses: FuturesUnordered<_> =
         lookup_urls.iter().map(|url| fetch_members(dialer, url, timeout)).collect();

@@ -240,7 +240,7 @@ async fn send_until_replaced(
     };
     // The peer ends its response once it has read all frames.
     drop(frames);
-    timeout(shared.options.peer_timeouts().election(), end).await.unwrap_or(Err(DialError::Late))?;
+    timeout(shared.options.peer_timeouts().election(), end).await.unwrap_or(Err(DialError::TimedOut))?;
     Ok(next)
 }
 

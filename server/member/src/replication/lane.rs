@@ -14,7 +14,7 @@ use crate::{
         dialer::DialRoute,
         headers::OFFERS_UPGRADE,
         upgrade::FrameSender,
-        wire::{FrameReader, TALK, frame},
+        wire::{FrameReader, RAFT_STREAM, frame},
     },
 };
 use bytes::Bytes;
@@ -82,9 +82,9 @@ async fn open_lane(
 ) -> Result<OpenLane, DialError> {
     let opening = open_http2(shared, peer, lane, url, route);
     tokio::select! {
-        opened = timeout(shared.options.peer_timeouts().handshake(), opening) => opened.unwrap_or(Err(DialError::Late)),
+        opened = timeout(shared.options.peer_timeouts().handshake(), opening) => opened.unwrap_or(Err(DialError::TimedOut)),
         // A member that starts knows the URLs of its last checkpoint. An address that was given up may stay silent.
-        () = peer.wait_until_left(url) => Err(DialError::Late),
+        () = peer.wait_until_left(url) => Err(DialError::TimedOut),
     }
 }
 
@@ -98,14 +98,14 @@ async fn open_http2(
     let (frames, out) = mpsc::channel(FRAMES_AHEAD);
     let timeouts = shared.options.peer_timeouts();
     let is_callback = matches!(route, DialRoute::Callback(_));
-    let mut connection = PeerConnection::open_by(&shared.options.reach, url, route, timeouts).await?;
+    let mut connection = PeerConnection::open_by(&shared.options.dialer, url, route, timeouts).await?;
     connection.leader_priority = shared.options.flags.leader_priority;
     connection.takeover_tag = shared.options.takeover_tag;
     connection.offers_callbacks = lane == Lane::Urgent && shared.options.callbacks.is_some();
     connection.is_callback = is_callback;
     // The channel has room for the first frame.
     frames.send(frame(&hello(shared, peer.id, 0))).await.ok();
-    let response = connection.request(TALK, out).await?;
+    let response = connection.request(RAFT_STREAM, out).await?;
     let offers_upgrade = response.headers().contains_key(OFFERS_UPGRADE);
     let (welcome, responses) = read_welcome(shared.cluster_id, peer.id, response).await?;
     Ok(OpenLane {
@@ -131,7 +131,7 @@ pub(super) async fn upgrade(
     }
     let hello = hello(shared, peer.id, 0);
     let opened =
-        connection.open_upgraded(&shared.options.reach, url, &hello, shared.options.peer_timeouts()).await;
+        connection.open_upgraded(&shared.options.dialer, url, &hello, shared.options.peer_timeouts()).await;
     let log = |error: &DialError| {
         let cause = "the peer is stopping, or the link is slow or has a proxy";
         info!("remote-peer-id" = %peer.id, url, %error, cause, "cannot upgrade the connection for entries, so they use HTTP/2");

@@ -35,7 +35,7 @@ enum RemovalLookup {
 
 /// Returns whether this member was removed, as the peer at `url` claims.
 pub(super) async fn is_confirmed(shared: &SharedState, peer: MemberId, url: &str) -> bool {
-    if has_certificate(&shared.options.reach, url) {
+    if has_certificate(&shared.options.dialer, url) {
         return true;
     }
     let cluster = shared.cluster.view();
@@ -84,7 +84,7 @@ fn has_certificate(dialer: &PeerDialer, url: &str) -> bool {
 }
 
 async fn lookup(shared: &SharedState, url: &str) -> RemovalLookup {
-    match fetch_members(&shared.options.reach, url, shared.options.peer_timeouts().request()).await {
+    match fetch_members(&shared.options.dialer, url, shared.options.peer_timeouts().request()).await {
         Ok((members, cluster)) if cluster == shared.cluster_id.0 => {
             let knows = members.iter().any(|member| member.id == shared.member_id.0);
             if knows { RemovalLookup::Member } else { RemovalLookup::Removed }

@@ -108,7 +108,7 @@ impl LeaseForwarder {
             // The leader asks a quorum before it responds.
             let limit = self.options.peer_timeouts().handshake();
             let response = tokio::select! {
-                response = timeout(limit, request) => response.unwrap_or(Err(ConnectError::Late)),
+                response = timeout(limit, request) => response.unwrap_or(Err(ConnectError::TimedOut)),
                 () = self.wait_for_other_leader(leader) => return None,
             };
             match response {

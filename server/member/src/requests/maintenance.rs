@@ -96,7 +96,7 @@ impl MaintenanceHandler {
     ) -> Result<HashDone, RpcError> {
         match which {
             None => self.reads.hash_store(client.id, revision, false).await,
-            Some(HashKind::Anew) => self.reads.hash_store(client.id, revision, true).await,
+            Some(HashKind::Fresh) => self.reads.hash_store(client.id, revision, true).await,
             Some(HashKind::Remembered) => {
                 let hashes = self.reads.reader.compaction_hashes();
                 let done = hashes.into_iter().find(|done| done.hash_revision == revision);

@@ -209,7 +209,7 @@ impl MembershipHandler {
         };
         let identity = self.cluster.identity_for(MemberId(leader));
         for url in self.cluster.peers.urls_of(leader) {
-            let dialer = &self.options.reach;
+            let dialer = &self.options.dialer;
             let timeout = self.options.peer_timeouts().silence();
             let request =
                 members::request_promotion_within(dialer, &url, Some(identity), id.0, token, timeout);
@@ -306,7 +306,7 @@ impl MembershipHandler {
         peers.retain(|peer| self.cluster.peers.connected_since(peer.id).is_some());
         let timeout = self.options.peer_timeouts().request();
         let requests = peers.iter().map(|peer| {
-            is_left_behind(&self.options.reach, self.cluster.identity_for(MemberId(peer.id)), peer, timeout)
+            is_left_behind(&self.options.dialer, self.cluster.identity_for(MemberId(peer.id)), peer, timeout)
         });
         let responses = peers.iter().zip(join_all(requests).await);
         let mut ids = Vec::from_iter(responses.filter_map(|(peer, is_behind)| is_behind.then_some(peer.id)));

@@ -176,7 +176,7 @@ impl VersionHandler {
     async fn versions_of_all(&self) -> Vec<Option<Version>> {
         let peers = other_members(&self.cluster.view(), self.cluster.member_id.0);
         let versions =
-            fetch_all_versions(&self.options.reach, &peers, self.options.peer_timeouts().request()).await;
+            fetch_all_versions(&self.options.dialer, &peers, self.options.peer_timeouts().request()).await;
         let server_version = |(id, versions): (u64, Option<PeerVersions>)| {
             if versions.is_none() {
                 debug!("remote-member-id" = %MemberId(id), "failed to get version");

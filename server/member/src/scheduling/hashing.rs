@@ -30,7 +30,7 @@ pub(crate) struct HashRequest {
     /// The revision, where 0 is the current one.
     pub revision: i64,
     /// Whether a hash that a compaction left is not good enough.
-    pub anew: bool,
+    pub is_fresh: bool,
 }
 
 type HashResult = Result<HashDone, RpcError>;
@@ -123,7 +123,7 @@ mod tests {
             let (hashing, begun, at_once, goes_on) =
                 (hashing.clone(), begun.clone(), at_once.clone(), goes_on.clone());
             tokio::spawn(async move {
-                let request = HashRequest { revision, anew: true };
+                let request = HashRequest { revision, is_fresh: true };
                 hashing
                     .request(request, move |permit| async move {
                         assert_eq!(at_once.fetch_add(1, SeqCst), 0, "one at a time");
@@ -163,7 +163,7 @@ mod tests {
     #[tokio::test]
     async fn a_request_whose_callers_have_gone_is_not_begun() {
         let hashing = Arc::new(HashScheduler::default());
-        let request = HashRequest { revision: 0, anew: false };
+        let request = HashRequest { revision: 0, is_fresh: false };
         let held = hashing.permit.clone().acquire_owned().await.expect("open");
         let gone = hashing.join(request, |_| async { panic!("nobody waits for it") });
         assert!(gone.clone().now_or_never().is_none());

@@ -24,7 +24,7 @@ pub(crate) struct Lifecycle {
     /// The member leads and has applied everything before its term.
     pub ready: watch::Sender<bool>,
     /// A leader is known.
-    pub led: watch::Sender<bool>,
+    pub knows_leader: watch::Sender<bool>,
     /// The member has caught up after its start, and has published its name.
     pub is_published: AtomicBool,
     /// The time by which a stop has to be over.
@@ -50,7 +50,7 @@ impl Lifecycle {
     ) -> Lifecycle {
         Lifecycle {
             ready: watch::Sender::default(),
-            led: watch::Sender::default(),
+            knows_leader: watch::Sender::default(),
             is_published: AtomicBool::new(false),
             stop_by: OnceLock::new(),
             stopping: AtomicBool::new(false),

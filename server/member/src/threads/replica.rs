@@ -475,7 +475,7 @@ fn publish_leadership(parts: &ReplicaParts, leadership: Leadership) {
         *raft.elected.lock() = Some(Instant::now());
         raft.leader_changes.fetch_add(1, Ordering::Relaxed);
     }
-    parts.life.led.send_if_modified(|led| {
+    parts.life.knows_leader.send_if_modified(|led| {
         let is_first_leader = has_leader && !*led;
         *led |= has_leader;
         is_first_leader

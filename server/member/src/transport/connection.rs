@@ -51,7 +51,7 @@ pub(crate) enum DialError {
     #[error("{0}")]
     Frame(#[from] FrameError),
     #[error("no answer in time")]
-    Late,
+    TimedOut,
     #[error("it refused: {text}")]
     Refused { status: StatusCode, text: String },
     #[error("it is member {member_id:x} of cluster {cluster_id:x}")]
@@ -135,7 +135,7 @@ impl PeerConnection {
         stream_bytes: u32,
         connection_bytes: u32,
     ) -> Result<PeerConnection, ConnectError> {
-        let PeerSocket { mut stream, authority, said: tls_failure } = dialer.open(url, route, "h2").await?;
+        let PeerSocket { mut stream, authority, tls_failure } = dialer.open(url, route, "h2").await?;
         let on_blocked = Arc::new(Notify::new());
         stream.limit_silence(SilenceTimer::new(timeouts.silence(), on_blocked.clone()));
         let (send, driven) = Builder::new(InlineExecutor)
@@ -234,7 +234,7 @@ impl PeerConnection {
         timeouts: PeerTimeouts,
     ) -> Result<FrameSender, DialError> {
         let opening = FrameSender::open(dialer, url, self.handshake_headers(), hello, timeouts.silence());
-        tokio::time::timeout(timeouts.request(), opening).await.unwrap_or(Err(DialError::Late))
+        tokio::time::timeout(timeouts.request(), opening).await.unwrap_or(Err(DialError::TimedOut))
     }
 
     /// Returns the headers that describe this member and its build.
@@ -277,7 +277,7 @@ pub async fn probe_http2(dialer: &PeerDialer, url: &str, timeouts: PeerTimeouts)
         let body = Full::new(Bytes::new()).boxed_unsync();
         connection.send(Method::GET, "/version", &[], body).await.map(drop)
     };
-    tokio::time::timeout(timeouts.silence(), exchange).await.unwrap_or(Err(ConnectError::Late))
+    tokio::time::timeout(timeouts.silence(), exchange).await.unwrap_or(Err(ConnectError::TimedOut))
 }
 
 /// Reads the first frame of an answer, and checks that it is from member `to` of this cluster.

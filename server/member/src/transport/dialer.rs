@@ -132,7 +132,7 @@ pub enum ConnectError {
     #[error("{0}")]
     Http(#[from] hyper::Error),
     #[error("no answer in time")]
-    Late,
+    TimedOut,
 }
 
 impl PeerDialer {
@@ -175,7 +175,7 @@ impl PeerDialer {
         };
         let tls_failure = TlsFailure::default();
         let stream = PeerStream { stream, tls_failure: tls_failure.clone(), silence: None };
-        Ok(PeerSocket { stream, authority: authority.to_owned(), said: tls_failure })
+        Ok(PeerSocket { stream, authority: authority.to_owned(), tls_failure })
     }
 }
 
@@ -184,7 +184,7 @@ pub struct PeerSocket {
     pub stream: PeerStream,
     /// Host and port, as a request names them.
     pub authority: String,
-    pub said: TlsFailure,
+    pub tls_failure: TlsFailure,
 }
 
 /// The reason that TLS gave for a failed connection. The HTTP library sees the error first, and keeps only a word of

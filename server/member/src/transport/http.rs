@@ -69,7 +69,7 @@ pub async fn request_peer(
         request = request.header(*name, value);
     }
     let request = request.body(Full::new(body)).map_err(io::Error::other)?;
-    tokio::time::timeout(timeout, send(dialer, url, request)).await.unwrap_or(Err(ConnectError::Late))
+    tokio::time::timeout(timeout, send(dialer, url, request)).await.unwrap_or(Err(ConnectError::TimedOut))
 }
 
 async fn send(
@@ -80,7 +80,7 @@ async fn send(
     // An old address may belong to another member by now, which refuses only a request that names its receiver.
     let route = if request.headers().contains_key(TO) { DialRoute::LastGood } else { DialRoute::Lookup };
     let socket = dialer.open(url, route.or_callback(url), "http/1.1").await?;
-    let PeerSocket { stream, authority, said: tls_failure } = socket;
+    let PeerSocket { stream, authority, tls_failure } = socket;
     let host = HeaderValue::try_from(authority).map_err(io::Error::other)?;
     request.headers_mut().insert(header::HOST, host);
     let exchange = async {

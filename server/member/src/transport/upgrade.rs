@@ -15,7 +15,7 @@ use super::{
     connection::{DialError, RESPONSE_BYTES_MAX, expect_welcome, read_refusal},
     dialer::{ConnectError, DialRoute, PeerDialer, PeerSocket},
     silence::SilenceTimer,
-    wire::{FrameError, FrameReader, Hello, TALK, frame, raw_frame},
+    wire::{FrameError, FrameReader, Hello, RAFT_STREAM, frame, raw_frame},
 };
 use bytes::Bytes;
 use cairn_core::{ClusterId, MemberId};
@@ -116,11 +116,12 @@ impl FrameSender {
         silence_max: Duration,
     ) -> Result<FrameSender, DialError> {
         let socket = dialer.open(url, DialRoute::LastGood, "http/1.1").await?;
-        let PeerSocket { mut stream, authority, said: tls_failure } = socket;
+        let PeerSocket { mut stream, authority, tls_failure } = socket;
         let on_blocked = Arc::new(Notify::new());
         stream.limit_silence(SilenceTimer::new(silence_max, on_blocked.clone()));
         let explain = |error| tls_failure.explain(ConnectError::Http(error));
-        let request = Request::post(TALK).header(header::HOST, authority).body(Full::new(frame(hello)));
+        let request =
+            Request::post(RAFT_STREAM).header(header::HOST, authority).body(Full::new(frame(hello)));
         let mut request = request.map_err(|error| ConnectError::Io(io::Error::other(error)))?;
         request.headers_mut().extend(headers);
         name_protocol(request.headers_mut());

@@ -22,7 +22,7 @@ use std::time::Duration;
 use tokio::{sync::mpsc, time::timeout};
 
 /// The path for streams of messages.
-pub const TALK: &str = "/cairn.peer.v1.Peers/Talk";
+pub const RAFT_STREAM: &str = "/cairn.peer.v1.Peers/Talk";
 /// The path for snapshots.
 pub const SNAPSHOT: &str = "/cairn.peer.v1.Peers/Snapshot";
 /// The path at which a member with a corrupt store asks for another.

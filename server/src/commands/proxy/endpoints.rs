@@ -110,7 +110,7 @@ pub async fn retain_verified(
     .await;
     let mut verified = Vec::new();
     for (target, proof) in targets.into_iter().zip(proofs) {
-        match proof.unwrap_or(Err(ConnectError::Late)) {
+        match proof.unwrap_or(Err(ConnectError::TimedOut)) {
             Ok(()) => verified.push(target),
             Err(error) => warn!(endpoint = target.url, error = explain(error), "left out an endpoint"),
         }

@@ -387,7 +387,7 @@ impl BareCluster {
             staggered: self.staggers,
             seed,
             boot_nonce,
-            patience_ms: TIMEOUT_MS,
+            request_timeout_ms: TIMEOUT_MS,
             applied: peer.saved.index,
             voters,
             learners,

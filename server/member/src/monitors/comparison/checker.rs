@@ -128,7 +128,7 @@ impl CorruptionChecker {
             let began = Instant::now();
             let first = self.reads.hash_store(ClientId::default(), 0, true).await?;
             let timeout = STORE_TIMEOUT + began.elapsed() * OWN_HASH_TIMES;
-            let peer_hashes = self.fetch_hashes(first.hash_revision, HashKind::Anew, timeout, &peers).await;
+            let peer_hashes = self.fetch_hashes(first.hash_revision, HashKind::Fresh, timeout, &peers).await;
             // After this, a peer that is ahead of this member is ahead of everything that was committed.
             self.linearizer.linearize().await?;
             let second = self.reads.hash_store(ClientId::default(), 0, true).await?;
@@ -153,18 +153,18 @@ impl CorruptionChecker {
     async fn fetch_hashes(
         &self,
         revision: i64,
-        which: HashKind,
+        kind: HashKind,
         timeout: Duration,
         peers: &[PeerAddress],
     ) -> Vec<(u64, Option<HashDone>)> {
-        let dialer = self.options.reach.clone();
+        let dialer = self.options.dialer.clone();
         let query = HashQuery {
-            reach: dialer,
+            dialer,
             cluster: self.cluster.cluster_id,
             own: self.cluster.member_id,
             revision,
-            which,
-            patience: timeout,
+            kind,
+            timeout,
         };
         let peer_hashes = query.fetch(peers).await.into_iter().map(|(id, response)| {
             let response = response.inspect_err(|error| {

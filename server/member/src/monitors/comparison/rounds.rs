@@ -62,7 +62,7 @@ fn may_compare(checker: &CorruptionChecker) -> bool {
 /// Returns a client for requests on which a peer works for this long.
 fn client(checker: &CorruptionChecker, work: Duration) -> SliceClient {
     SliceClient {
-        dialer: checker.options.reach.clone(),
+        dialer: checker.options.dialer.clone(),
         cluster: checker.cluster.cluster_id,
         own: checker.cluster.member_id,
         progress: Some(checker.slices.progress()),

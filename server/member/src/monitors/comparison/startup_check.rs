@@ -68,7 +68,7 @@ impl StartupCheck {
             timeout,
             reader,
             stored_bytes: stored_bytes + booted.db.stats().saved_bytes,
-            dialer: options.reach.clone(),
+            dialer: options.dialer.clone(),
             peers,
         })
     }
@@ -106,16 +106,16 @@ impl StartupCheck {
         let stored_bytes = self.stored_bytes;
         let hash = move |reader: Reader| {
             let is_small = reader.live_bytes()? < HASHED_STORE_BYTES_MAX && stored_bytes < STORED_BYTES_MAX;
-            (strict || is_small).then(|| reader.hash_kv_anew(0)).transpose()
+            (strict || is_small).then(|| reader.hash_kv_uncached(0)).transpose()
         };
         let own = self.read(hash).await.flatten()?;
         let query = HashQuery {
-            reach: self.dialer.clone(),
+            dialer: self.dialer.clone(),
             cluster: self.cluster_id,
             own: self.member_id,
             revision: own.hash_revision,
-            which: HashKind::Anew,
-            patience: self.timeout,
+            kind: HashKind::Fresh,
+            timeout: self.timeout,
         };
         let mut peer_hashes = Vec::new();
         for (id, response) in query.fetch(&self.peers).await {

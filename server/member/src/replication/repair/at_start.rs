@@ -189,7 +189,7 @@ async fn find_cluster(
     let record = recorded_peers(options).unwrap_or_default();
     for url in urls {
         let Ok((members, cluster)) =
-            fetch_members(&options.reach, url, options.peer_timeouts().silence()).await
+            fetch_members(&options.dialer, url, options.peer_timeouts().silence()).await
         else {
             continue;
         };

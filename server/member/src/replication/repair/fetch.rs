@@ -122,7 +122,7 @@ impl<'a> StoreFetcher<'a> {
             let request = self.request_at(MemberId(peer.id), url, wanted);
             match timeout(self.options.peer_timeouts().silence(), request)
                 .await
-                .unwrap_or(Err(DialError::Late))
+                .unwrap_or(Err(DialError::TimedOut))
             {
                 Ok(accepted) => return Ok(accepted),
                 Err(DialError::Refused { status: StatusCode::CONFLICT, .. }) => {
@@ -147,7 +147,7 @@ impl<'a> StoreFetcher<'a> {
         };
         let (frames, body) = mpsc::channel(1);
         let mut connection =
-            PeerConnection::open(&self.options.reach, url, self.options.peer_timeouts()).await?;
+            PeerConnection::open(&self.options.dialer, url, self.options.peer_timeouts()).await?;
         // The channel has room for the first frame.
         frames.send(frame(&hello)).await.ok();
         let response = connection.request(RESEND, body).await?;

@@ -236,7 +236,7 @@ impl OutgoingSnapshot {
         let (frames, body) = mpsc::channel(FRAMES_AHEAD);
         let timeouts = self.shared.options.peer_timeouts();
         let opening = async { timeout(timeouts.silence(), self.connect(url, &frames, body)).await };
-        let mut connection = runtime.block_on(opening).unwrap_or(Err(DialError::Late))?;
+        let mut connection = runtime.block_on(opening).unwrap_or(Err(DialError::TimedOut))?;
         let position = connection.position;
         let accepts_zstd = connection.accepts_zstd;
         if self.is_sent.load(Relaxed) && self.is_large() && position.frames == 0 {
@@ -262,7 +262,7 @@ impl OutgoingSnapshot {
         body: mpsc::Receiver<Bytes>,
     ) -> Result<SnapshotConnection, DialError> {
         let options = &self.shared.options;
-        let mut connection = PeerConnection::open(&options.reach, url, options.peer_timeouts()).await?;
+        let mut connection = PeerConnection::open(&options.dialer, url, options.peer_timeouts()).await?;
         let mut hello = hello(&self.shared, self.peer, self.number);
         hello.wanted = self.wanted.map_or(0, |wanted| wanted.0.max(1));
         // The channel has room for the first frame.
@@ -324,7 +324,7 @@ impl OutgoingSnapshot {
                 sent_bytes = self.sent_bytes.load(Relaxed);
                 moved = Instant::now();
             } else if moved.elapsed() >= verify_timeout {
-                return Err(DialError::Late.into());
+                return Err(DialError::TimedOut.into());
             }
         }
     }
