@@ -15,11 +15,11 @@ use cairn_host::{
     },
 };
 use cairn_member::{
-    printable,
-    transport::{
+    peer::transport::{
         dialer::{ConnectError, PeerDialer},
         http::request_peer,
     },
+    printable,
 };
 use http::{Method, StatusCode};
 use serde_json::Value;

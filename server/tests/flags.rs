@@ -6,7 +6,7 @@ use cairn::config::{
     raw::{ConfigWarning, Invocation, RawConfig},
     removed::{FlagReplacement, OLD},
 };
-use cairn_member::flags::{FILE_ONLY, FLAGS, Flag, FlagKind, FlagSupport, GATES};
+use cairn_member::settings::flags::{FILE_ONLY, FLAGS, Flag, FlagKind, FlagSupport, GATES};
 use std::collections::{BTreeMap, BTreeSet};
 
 const PAGE: &str = include_str!("../../tests/rules/flags.tsv");

@@ -27,7 +27,7 @@ use cairn_host::{
     memory::{Account, MemoryBudget, default_budget_bytes},
     net::transport::buckets::AbuseLimiter,
 };
-use cairn_member::{Member, replication::repair::StoreReceiver};
+use cairn_member::{Member, peer::replication::repair::StoreReceiver};
 use gate::CertificateGate;
 use grpc::logins::LoginLimiter;
 use parking_lot::Mutex;

@@ -12,7 +12,10 @@ use cairn_host::net::transport::{
     upload::IncomingBody,
 };
 use cairn_http2::RequestHead;
-use cairn_member::{FORWARD_CALL, RpcError, peers, transport::wire};
+use cairn_member::{
+    FORWARD_CALL, RpcError,
+    peer::{server, transport::wire},
+};
 use futures_util::{
     FutureExt as _,
     future::{BoxFuture, Either},
@@ -79,7 +82,7 @@ impl Router {
         {
             Box::pin(ready(refuse(refusal, is_grpc && role.serves_grpc())))
         } else if role == ListenerRole::Peer && web::is_from_browser(&request) {
-            Box::pin(ready(cairn_member::transport::http::reply(
+            Box::pin(ready(cairn_member::peer::transport::http::reply(
                 StatusCode::FORBIDDEN,
                 BROWSER_AT_PEER_PORT_ERROR.to_owned(),
             )))
@@ -103,7 +106,7 @@ impl Router {
             })
         } else if role == ListenerRole::Peer && path == FORWARD_CALL {
             Box::pin(grpc::serve_for_peer(api, connection.is_certified(), request))
-        } else if role == ListenerRole::Peer && (peers::is_ours(path) || insight::is_peer_path(path)) {
+        } else if role == ListenerRole::Peer && (server::is_ours(path) || insight::is_peer_path(path)) {
             // A member continues on this connection after an upgrade.
             request.extensions_mut().insert(connection.clone());
             Box::pin(
@@ -144,7 +147,7 @@ fn refuse(refusal: RpcError, is_grpc: bool) -> Response<ResponseBody> {
     if is_grpc {
         return grpc::status::RpcStatus::from(refusal).response();
     }
-    cairn_member::transport::http::reply(StatusCode::FORBIDDEN, format!("{}\n", refusal.text))
+    cairn_member::peer::transport::http::reply(StatusCode::FORBIDDEN, format!("{}\n", refusal.text))
 }
 
 async fn route_peer(
@@ -157,12 +160,12 @@ async fn route_peer(
         (Some(member), _) if insight::is_peer_path(request.uri().path()) => {
             insight::serve_peer(&api.insight, member, is_certified, request).await
         }
-        (Some(member), _) => peers::serve_from(member, address, is_certified, request).await,
+        (Some(member), _) => server::serve_from(member, address, is_certified, request).await,
         (None, Some(receiver)) => receiver.serve(request).await,
         // A witness has no data to tell of.
         (None, None) => match api.takeover.as_ref().and_then(|takeover| takeover.witness()) {
             Some(witness) if [wire::RAFT_STREAM, wire::SNAPSHOT].contains(&request.uri().path()) => {
-                peers::serve_from(&witness, address, is_certified, request).await
+                server::serve_from(&witness, address, is_certified, request).await
             }
             _ => web::starting(),
         },

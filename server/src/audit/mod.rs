@@ -24,7 +24,7 @@ use cairn_insight::{
     AuditQuery, AuditResult,
     audit::{AuditLine, AuditMark, AuditOperation, AuditSearch, MarkedMember},
 };
-use cairn_member::{AuditLevel, AuditLevels, LevelError, flags::FlagValues};
+use cairn_member::{AuditLevel, AuditLevels, LevelError, settings::flags::FlagValues};
 use cairn_mvcc::Event;
 use cairn_syntax::MetricsText;
 use output::AuditOutput;

@@ -7,7 +7,7 @@
 
 use super::{ConfigError, FlagReader, cluster::announce_host, raw::ConfigWarning, refuse};
 use cairn_host::net::urls::ListenUrl;
-use cairn_member::flags::{DEFAULT_CLIENT_URL, DEFAULT_PEER_URL};
+use cairn_member::settings::flags::{DEFAULT_CLIENT_URL, DEFAULT_PEER_URL};
 use std::{cell::LazyCell, net::IpAddr};
 
 pub(super) struct MemberAddresses {

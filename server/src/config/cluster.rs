@@ -206,7 +206,7 @@ mod tests {
         DaemonOptions,
         raw::{Invocation, RawConfig},
     };
-    use cairn_member::flags::{DEFAULT_CLIENT_URL, DEFAULT_PEER_URL};
+    use cairn_member::settings::flags::{DEFAULT_CLIENT_URL, DEFAULT_PEER_URL};
     use std::path::PathBuf;
 
     const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 1, 2, 3));

@@ -15,7 +15,7 @@ use super::{
     removed::{self, RemovedFlag},
     tree::{self, ConfigNode},
 };
-use cairn_member::flags::{FILE_ONLY, FLAGS, Flag, FlagKind};
+use cairn_member::settings::flags::{FILE_ONLY, FLAGS, Flag, FlagKind};
 use cairn_syntax::{nearest, parse_int, whole_number};
 use std::{rc::Rc, str::FromStr};
 
@@ -112,9 +112,10 @@ impl FileWalker {
                 // If a gate is named twice, the last value counts. So the old key's gate goes first.
                 Some((_, gates)) if name == "feature-gates" => *gates = format!("{value},{gates}"),
                 Some(_) => {}
-                None => {
-                    values.push((cairn_member::flags::find(name).expect("a replacement is a flag"), value))
-                }
+                None => values.push((
+                    cairn_member::settings::flags::find(name).expect("a replacement is a flag"),
+                    value,
+                )),
             }
         }
         self.settings

@@ -7,7 +7,7 @@
 use super::{ConfigError, raw::ConfigWarning};
 use cairn_member::{
     AtStart, CompareConfig,
-    flags::{DEFAULT_LEASE_CHECKPOINTS, FlagSupport, GATES},
+    settings::flags::{DEFAULT_LEASE_CHECKPOINTS, FlagSupport, GATES},
 };
 use cairn_syntax::{parse_bool, parse_list};
 use std::collections::BTreeMap;

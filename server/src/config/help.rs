@@ -6,7 +6,7 @@
 //! Never     writes to a stream.
 
 use cairn_host::process::exit::ExitStatus;
-use cairn_member::flags::{FLAGS, Flag, FlagGroup, FlagKind, FlagSupport};
+use cairn_member::settings::flags::{FLAGS, Flag, FlagGroup, FlagKind, FlagSupport};
 
 /// The width of a line, in characters.
 const WIDTH: usize = 100;

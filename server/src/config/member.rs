@@ -13,7 +13,7 @@ use super::{
 use cairn_core::{AutoCompaction, boot::BootConfig};
 use cairn_member::{
     ClusterSetting, CompareConfig, MemberOptions,
-    flags::{DEFAULT_NAME, FlagValues},
+    settings::flags::{DEFAULT_NAME, FlagValues},
 };
 use cairn_syntax::{parse_duration_ns, parse_int};
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};

@@ -30,15 +30,14 @@ pub use cairn_host::{
     net::urls,
 };
 #[doc(inline)]
-pub use cairn_member::flags::{DEFAULT_NAME, DEFAULT_PEER_URL};
+pub use cairn_member::settings::flags::{DEFAULT_NAME, DEFAULT_PEER_URL};
 pub(crate) use cluster::{default_host, has_same_urls, parse_members, position_by_urls};
 pub use gates::FeatureGates;
 
 use addresses::MemberAddresses;
 use cairn_core::repair;
 use cairn_host::{net::urls::ListenUrl, security::tls::settings::DialTlsSettings};
-use cairn_member::MemberOptions;
-use cairn_member::flags::FlagSupport;
+use cairn_member::{MemberOptions, settings::flags::FlagSupport};
 use cairn_syntax::{parse_bool, parse_duration_ns, parse_int, parse_list, parse_uint};
 use cairn_takeover::DataDirs;
 use discovery::DiscoveryMethod;
@@ -285,8 +284,8 @@ fn check_flag_support(raw: &RawConfig) -> Result<Vec<ConfigWarning>, ConfigError
 }
 
 /// Returns true if two well-formed values have the same meaning.
-fn same_value(kind: cairn_member::flags::FlagKind, a: &str, b: &str) -> bool {
-    use cairn_member::flags::FlagKind;
+fn same_value(kind: cairn_member::settings::flags::FlagKind, a: &str, b: &str) -> bool {
+    use cairn_member::settings::flags::FlagKind;
     match kind {
         FlagKind::Bool => parse_bool(a) == parse_bool(b),
         FlagKind::Uint | FlagKind::Uint32 => parse_uint(a) == parse_uint(b),

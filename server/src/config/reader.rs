@@ -7,7 +7,7 @@
 
 use super::{ConfigError, raw::RawConfig};
 use cairn_host::net::urls::{self, ListenUrl};
-use cairn_member::flags::FLAGS;
+use cairn_member::settings::flags::FLAGS;
 use cairn_syntax::{parse_bool, parse_duration_ns, parse_int, parse_list, parse_uint};
 use std::time::Duration;
 

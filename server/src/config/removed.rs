@@ -5,7 +5,7 @@
 //! Holds     every row `removed` of `tests/rules/flags.tsv` has a row here (`tests/flags.rs` checks it).
 //! Never     reads a source: an old name works as a flag, as an environment variable and as a key.
 
-use cairn_member::flags::{self, FlagKind};
+use cairn_member::settings::flags::{self, FlagKind};
 use cairn_syntax::parse_bool;
 
 /// The replacement of an old name.

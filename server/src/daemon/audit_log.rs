@@ -10,7 +10,7 @@ use crate::{
     audit::{self, AuditError, AuditLog},
 };
 use cairn_host::process::signals;
-use cairn_member::{Member, flags::FlagValues};
+use cairn_member::{Member, settings::flags::FlagValues};
 use std::{io, sync::Arc};
 use tokio::task::JoinSet;
 use tracing::{info, warn};

@@ -18,8 +18,10 @@ use bytes::Bytes;
 use cairn_core::Version;
 use cairn_member::{
     ClusterId, MemberId, StartMode,
-    peer_client::{members::fetch_members, versions},
-    transport::{dialer::PeerDialer, http},
+    peer::{
+        client::{members::fetch_members, versions},
+        transport::{dialer::PeerDialer, http},
+    },
 };
 use cairn_proto::etcdserverpb::Member;
 use futures_util::future::join_all;

@@ -17,7 +17,7 @@ use cairn_core::{
     state::members::peer_urls_of,
 };
 use cairn_engine::io::{StdVfs, Vfs};
-use cairn_member::{ClusterId, MemberId, StartError, offline, transport::dialer::PeerDialer};
+use cairn_member::{ClusterId, MemberId, StartError, offline, peer::transport::dialer::PeerDialer};
 use cairn_proto::{etcdserverpb as pb, membershippb};
 use std::{
     path::{Path, PathBuf},

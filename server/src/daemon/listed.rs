@@ -22,9 +22,11 @@ use cairn_host::{
 };
 use cairn_member::{
     ClusterId, FailureKind, Member, MemberFailure, MemberId, MemberOptions, StartMode, offline,
-    peer_client::members::{CLUSTER_ID, parse},
+    peer::{
+        client::members::{CLUSTER_ID, parse},
+        transport::http::{PeerResponse, request_peer},
+    },
     printable,
-    transport::http::{PeerResponse, request_peer},
 };
 use http::{Method, StatusCode};
 use std::{

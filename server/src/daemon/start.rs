@@ -56,7 +56,7 @@ use cairn_host::{
 };
 use cairn_member::{
     AtStart, EndReason, FailureKind, Member, MemberOptions, StartError, TokenKind, offline,
-    transport::dialer::PeerDialer,
+    peer::transport::dialer::PeerDialer,
 };
 use cairn_syntax::format_duration;
 use cairn_takeover::{

@@ -17,7 +17,7 @@ use cairn_host::security::{
     pki::PkiDir,
     tls::{DialTls, ListenerTls, load::TlsError, self_signed},
 };
-use cairn_member::transport::dialer::PeerDialer;
+use cairn_member::peer::transport::dialer::PeerDialer;
 use std::{sync::Arc, time::Duration};
 
 /// Loads the TLS settings for listeners and for dialling members. Generates missing certificates if the flags ask for

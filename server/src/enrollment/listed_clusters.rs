@@ -15,7 +15,10 @@ use super::{
 };
 use cairn_core::state::members::peer_urls_of;
 use cairn_host::{net::transport::body::ResponseBody, process::StoreState, run_blocking};
-use cairn_member::{Member, MemberId, peer_client::members::CLUSTER_ID, transport::http::reply};
+use cairn_member::{
+    Member, MemberId,
+    peer::{client::members::CLUSTER_ID, transport::http::reply},
+};
 use futures_util::future::join_all;
 use http::{Response, StatusCode};
 use parking_lot::Mutex;

@@ -20,8 +20,10 @@ use cairn_host::{
 };
 use cairn_member::{
     Caller, Member, MemberId, RpcError,
-    peer_client::members::{CLUSTER_ID, records},
-    transport::{dialer::PeerDialer, http::reply},
+    peer::{
+        client::members::{CLUSTER_ID, records},
+        transport::{dialer::PeerDialer, http::reply},
+    },
 };
 use cairn_proto::etcdserverpb as pb;
 use http::{Method, Request, Response, StatusCode};

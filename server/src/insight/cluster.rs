@@ -14,8 +14,9 @@ use bytes::Bytes;
 use cairn_host::net::transport::{body::ResponseBody, upload::IncomingBody};
 use cairn_insight::{AuditQuery, AuditResult, AuditResults, ClusterFacts, MemberFacts, Presence};
 use cairn_member::{
-    Member, MemberId, RpcError, printable,
-    transport::{dialer::ConnectError, http::reply, timeouts::REQUEST_ROUND_TRIPS},
+    Member, MemberId, RpcError,
+    peer::transport::{dialer::ConnectError, http::reply, timeouts::REQUEST_ROUND_TRIPS},
+    printable,
 };
 use cairn_proto::errors;
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};

@@ -7,8 +7,8 @@
 use bytes::Bytes;
 use cairn_core::{Version, etcd::Release};
 use cairn_member::{
+    peer::transport::{dialer::PeerDialer, http::request_peer},
     printable,
-    transport::{dialer::PeerDialer, http::request_peer},
 };
 use cairn_takeover::{HashScope, ScopedHash};
 use http::{Method, StatusCode};

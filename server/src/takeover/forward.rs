@@ -13,7 +13,7 @@ use cairn_host::security::tls::{
     DialTls,
     settings::{AllowedSubjects, DialTlsSettings, ServerTrust},
 };
-use cairn_member::transport::{
+use cairn_member::peer::transport::{
     dialer::PeerDialer,
     http::{PeerResponse, request_peer},
 };

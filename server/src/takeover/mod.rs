@@ -41,7 +41,7 @@ pub(crate) use wire::Stage;
 use crate::config::DaemonOptions;
 use auth_digest::AuthDigest;
 use cairn_core::{MemberId, state::members::peer_urls_of};
-use cairn_member::{Member, MemberOptions, flags::FlagValues, transport::dialer::PeerDialer};
+use cairn_member::{Member, MemberOptions, peer::transport::dialer::PeerDialer, settings::flags::FlagValues};
 use cairn_proto::etcdserverpb as pb;
 use cairn_takeover::{
     Attempt, DataDirs, EtcdFiles, FinishedStore, Layout, Result, ScopedHash, Seal, TakeoverError,

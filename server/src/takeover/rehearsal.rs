@@ -22,7 +22,7 @@ use backon::{ConstantBuilder, Retryable as _};
 use cairn_client::{Channel, ConnectionOptions, Endpoint};
 use cairn_core::etcd::{Release, ReplayError};
 use cairn_insight::text::counted;
-use cairn_member::transport::dialer::PeerDialer;
+use cairn_member::peer::transport::dialer::PeerDialer;
 use cairn_takeover::{DataDirs, EtcdFiles, TakeoverError, outer_wal_dir};
 use serde::Serialize;
 use std::{

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::ETCD_VERSION;
 use cairn_host::net::transport::{body::ResponseBody, upload::IncomingBody};
-use cairn_member::transport::http::reply;
+use cairn_member::peer::transport::http::reply;
 use cairn_takeover::Result;
 use http::{HeaderValue, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Limited};

@@ -10,8 +10,8 @@ use super::{data_dirs, members_of, runs_etcd, survey::name_of};
 use crate::config::DaemonOptions;
 use bytes::Bytes;
 use cairn_host::net::transport::body::ResponseBody;
-use cairn_member::{
-    peer_client::members::fetch_members,
+use cairn_member::peer::{
+    client::members::fetch_members,
     transport::{dialer::PeerDialer, http::request_peer},
 };
 use cairn_proto::etcdserverpb as pb;

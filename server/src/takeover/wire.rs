@@ -5,7 +5,7 @@
 //! Never     retries.
 
 use super::{Takeover, auth_digest::AuthDigest};
-use cairn_member::{printable, transport::http::request_peer};
+use cairn_member::{peer::transport::http::request_peer, printable};
 use cairn_takeover::{
     DatabasePosition, HashScope,
     agreement::{Acceptor, Ballot, LogSummary, Origin, Proposal},

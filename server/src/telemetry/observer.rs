@@ -6,7 +6,7 @@
 
 use crate::telemetry::metrics::{self, Metrics};
 use cairn_engine::ScrubStep;
-use cairn_member::{CommandKind, LeaseChanges, Observer, RequestKind, config::PeerTime};
+use cairn_member::{CommandKind, LeaseChanges, Observer, PeerTime, RequestKind};
 use cairn_syntax::format_duration;
 use std::{
     sync::Arc,

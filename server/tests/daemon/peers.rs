@@ -12,7 +12,7 @@ use crate::{
 };
 use bytes::Bytes;
 use cairn_core::replica::message::{MessageKind, PeerEntry, PeerMessage};
-use cairn_member::transport::wire::{
+use cairn_member::peer::transport::wire::{
     Hello, MESSAGES_MAX, MessageBatch, RAFT_STREAM, SNAPSHOT, body, frame, raw_frame,
 };
 use cairn_proto::etcdserverpb as pb;

@@ -8,7 +8,7 @@ use crate::{
 use bytes::Bytes;
 use cairn_member::{
     FORWARD_CALL, ForwardedCall, ForwardedCaller,
-    transport::wire::{frame, raw_frame},
+    peer::transport::wire::{frame, raw_frame},
 };
 use cairn_proto::{errors, etcdserverpb as pb};
 use cairn_tests::request::{put, with_token};

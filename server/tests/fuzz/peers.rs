@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use cairn_core::replica::message::{MessageKind, PeerEntry, PeerMessage};
 use cairn_engine::fuzz::Target;
-use cairn_member::transport::wire::{FrameReader, Hello, MessageBatch, frame};
+use cairn_member::peer::transport::wire::{FrameReader, Hello, MessageBatch, frame};
 use futures_util::FutureExt as _;
 use http_body_util::Full;
 use prost::Message as _;

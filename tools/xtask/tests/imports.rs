@@ -166,10 +166,6 @@ impl Scope {
     }
 }
 
-fn top_module(module: &[String]) -> &str {
-    module.first().map_or(ROOT, String::as_str)
-}
-
 /// A path that the code of a top module names.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Reference {
@@ -182,6 +178,8 @@ struct Reference {
 /// The names that one crate defines and uses.
 #[derive(Default)]
 struct CrateIndex {
+    /// Features use each other in both directions, so the top modules of such a crate are those inside its folders.
+    has_feature_folders: bool,
     modules: BTreeSet<ItemPath>,
     items: BTreeSet<ItemPath>,
     /// Each name that a `use` creates, and the path that it stands for.
@@ -194,7 +192,8 @@ struct CrateIndex {
 impl CrateIndex {
     fn from_root_file(file: &Path) -> CrateIndex {
         let scope = Scope { module: Vec::new(), file: file.to_owned(), dir: file.with_file_name("") };
-        let mut index = CrateIndex::default();
+        let has_feature_folders = file.ends_with("server/member/src/lib.rs");
+        let mut index = CrateIndex { has_feature_folders, ..CrateIndex::default() };
         index.scan(tokenize(&read(file)), &scope);
         index
     }
@@ -251,9 +250,9 @@ impl CrateIndex {
             } else {
                 self.aliases.insert(scope.absolute(&[name]), target.clone());
             }
-            let only_re_exports = is_public && scope.module.is_empty();
+            let only_re_exports = is_public && scope.module.len() < self.depth();
             if !only_re_exports {
-                let importer = top_module(&scope.module).to_owned();
+                let importer = self.unit_of(&scope.module);
                 self.references.insert(Reference { importer, path: target, is_single_word: false });
             }
         }
@@ -266,7 +265,7 @@ impl CrateIndex {
         {
             self.items.insert(scope.absolute(&[name.to_string()]));
         }
-        let importer = top_module(&scope.module).to_owned();
+        let importer = self.unit_of(&scope.module);
         self.references.insert(Reference {
             importer,
             path: scope.absolute(&path),
@@ -286,15 +285,27 @@ impl CrateIndex {
         if !visited.insert(name.to_vec()) {
             return None;
         }
-        if module.is_empty()
+        if module.len() < self.depth()
             && let Some(target) = self.aliases.get(name)
         {
             return self.resolve(&[target, &rest[1..]].concat(), visited);
         }
         if self.items.contains(name) || self.aliases.contains_key(name) {
-            return Some(top_module(module).to_owned());
+            return Some(self.unit_of(module));
         }
         self.globs.get(module)?.iter().find_map(|source| self.resolve(&[source, rest].concat(), visited))
+    }
+
+    fn depth(&self) -> usize {
+        if self.has_feature_folders { 2 } else { 1 }
+    }
+
+    /// Returns the name of the top module that contains `module`.
+    fn unit_of(&self, module: &[String]) -> String {
+        match &module[..module.len().min(self.depth())] {
+            [] => ROOT.to_owned(),
+            unit => unit.join("::"),
+        }
     }
 
     fn imported_module(&self, reference: &Reference) -> Option<String> {
@@ -303,9 +314,11 @@ impl CrateIndex {
             return None;
         }
         // A path that names another top module needs no look-up, so it also counts if a macro defines its item.
-        let first = path.first()?;
-        if first != importer && self.modules.contains(&path[..1]) {
-            return Some(first.clone());
+        if let Some(named) = path.get(..self.depth())
+            && self.unit_of(named) != *importer
+            && self.modules.contains(named)
+        {
+            return Some(self.unit_of(named));
         }
         let imported = self.resolve(path, &mut BTreeSet::new())?;
         (imported != *importer).then_some(imported)
@@ -365,23 +378,6 @@ fn no_modules_import_each_other_in_a_circle() {
         }
     }
     assert!(report.is_empty(), "move what these modules share into a module below them:{report}");
-}
-
-#[test]
-fn a_module_of_the_member_imports_only_those_before_it_in_the_table_of_layers() {
-    let root = xtask::root().join("server/member/src/lib.rs");
-    let source = read(&root);
-    let cells = source.lines().filter_map(|line| line.strip_prefix("//! |")?.split('|').nth(1));
-    let order = Vec::from_iter(cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)));
-    let position = |module: &str| {
-        let found = order.iter().position(|listed| *listed == module);
-        found.unwrap_or_else(|| panic!("the table in {} gives `{module}` no layer", root.display()))
-    };
-    for ((from, to), path) in CrateIndex::from_root_file(&root).imports() {
-        if from != ROOT {
-            assert!(position(&to) < position(&from), "`{from}` reaches up to `{}`", path.join("::"));
-        }
-    }
 }
 
 #[test]

@@ -7,20 +7,19 @@
 
 use super::Member;
 use crate::{
-    access::TxnResult,
-    config::MemberStatus,
-    disk::logwrite::HungWrite,
-    monitors::{comparison::compare_with_peers, first_election, priority},
-    requests::{
+    raft::{first_election, priority},
+    scheduling::admission::AdmissionMetrics,
+    service::{
         image::{self, SnapshotChunks},
         range_stream::RangeChunks,
         rates::RateAccount,
+        reads::TxnResult,
         status,
         watch::WatchStream,
     },
-    scheduling::admission::AdmissionMetrics,
     state::CompactionGuard,
-    types::{Caller, ClientContext, DefragmentError, DiskShortage},
+    storage::{comparison::compare_with_peers, disk::logwrite::HungWrite},
+    types::{Caller, ClientContext, DefragmentError, DiskShortage, observer::MemberStatus},
 };
 use bytes::Bytes;
 use cairn_core::{

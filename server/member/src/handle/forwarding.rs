@@ -5,7 +5,7 @@
 //! Never     decides which methods are forwarded.
 
 use super::Member;
-use crate::{
+use crate::peer::{
     forwarding::{
         caller,
         watch::{MovableWatch, WatchOwner},

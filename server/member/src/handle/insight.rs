@@ -6,15 +6,17 @@
 
 use super::Member;
 use crate::{
-    disk::copy_on_write,
-    peer_client::hashes::other_members,
-    requests::{base::BaseMessages, facts, registry_facts},
-    state::LeaseListener,
-    state::peers::Lane,
-    transport::{
-        dialer::ConnectError,
-        http::{PeerResponse, request_peer},
+    peer::{
+        client::hashes::other_members,
+        table::Lane,
+        transport::{
+            dialer::ConnectError,
+            http::{PeerResponse, request_peer},
+        },
     },
+    service::{base::BaseMessages, facts, registry_facts},
+    state::LeaseListener,
+    storage::disk::copy_on_write,
 };
 use bytes::Bytes;
 use cairn_core::{MemberId, RpcError, auth::needs::Grants};

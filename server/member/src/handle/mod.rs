@@ -15,19 +15,21 @@ mod registry;
 
 pub use forwarding::Forwarder;
 
-use crate::types::ErasureError;
 use crate::{
-    config::{EndReason, MemberFailure, Observer},
-    disk::{files::StoreReplacement, replaced::ReplacementMarker, slow, unsynced::UnsyncedVfs},
-    monitors::{comparison::startup_check::StartupCheck, damage},
-    open,
-    options::MemberOptions,
-    replication::repair::replace_damaged_store,
-    shared::SharedState,
-    start_error::StartError,
-    state::CheckpointMessage,
-    transport::snapshot::intake::ReceivedStore,
-    types::ClientContext,
+    peer::{replication::repair::replace_damaged_store, transport::snapshot::intake::ReceivedStore},
+    settings::options::MemberOptions,
+    state::{CheckpointMessage, shared::SharedState},
+    storage::{
+        comparison::startup_check::StartupCheck,
+        damage,
+        disk::{files::StoreReplacement, replaced::ReplacementMarker, slow, unsynced::UnsyncedVfs},
+        open,
+    },
+    types::{
+        ClientContext, ErasureError,
+        observer::{EndReason, MemberFailure, Observer},
+        start_error::StartError,
+    },
 };
 use cairn_core::{MemberId, RpcError, boot::draw, data_dir_owner, repair};
 use cairn_engine::{InstallId, failpoints::failpoint, without_advice};
@@ -167,7 +169,7 @@ impl Member {
 
     fn begin_serving(&self) {
         self.shared().life.is_published.store(true, Ordering::Release);
-        tokio::spawn(crate::forwarding::monitor::run(self.shared()));
+        tokio::spawn(crate::peer::forwarding::monitor::run(self.shared()));
     }
 
     /// Replaces the store by the snapshot that was received, after [`EndReason::Replaced`]. This member has ended. A

@@ -5,9 +5,13 @@
 //! Holds     an operation that changes the directory locks it first.
 //! Never     starts a member.
 
-use crate::{disk::datadir::DataDir, options::MemberOptions, start_error::StartError};
+use crate::{
+    settings::options::MemberOptions, storage::disk::datadir::DataDir, types::start_error::StartError,
+};
 
-pub use crate::replication::repair::{fetch_store, peer_urls_in_store, quarantine_store, recorded_peers};
+pub use crate::peer::replication::repair::{
+    fetch_store, peer_urls_in_store, quarantine_store, recorded_peers,
+};
 
 /// Refuses a data directory that etcd created, before anything is written into it.
 pub fn check_owner(options: &MemberOptions) -> Result<(), StartError> {

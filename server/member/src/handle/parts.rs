@@ -6,14 +6,17 @@
 //! Never     serves a request.
 
 use crate::{
-    access::{Authorizer, Linearizer, Preloader, Proposer, StoreReader},
-    config::{EndReason, MemberFailure, Observer},
-    disk::files::MemberDisk,
-    live_settings::LiveSettings,
-    monitors::{comparison::checker::CorruptionChecker, full_disk::FullDiskMonitor},
-    open::OpenMember,
-    replication::{membership::update_cluster, snapshot::start_transfer},
-    requests::{
+    peer::{
+        replication::{membership::update_cluster, snapshot::start_transfer},
+        table::Peers,
+    },
+    raft::{
+        linearizer::Linearizer, log::LogParts, preloader::Preloader, proposer::Proposer,
+        replica::ReplicaParts,
+    },
+    scheduling::{admission::AdmissionQueue, disk_reads::DiskReadPool},
+    service::{
+        authorizer::Authorizer,
         backups::BackupTracker,
         history::HistoryHandler,
         kv::KvHandler,
@@ -26,20 +29,27 @@ use crate::{
         membership::MembershipHandler,
         passwords::PasswordHasher,
         quota::QuotaEnforcer,
+        reads::StoreReader,
         slices::SliceHasher,
         users::AuthHandler,
         version::VersionHandler,
+        watch_catchup::CatchUpParts,
         write_memory::WriteMemoryGuard,
     },
-    scheduling::{admission::AdmissionQueue, disk_reads::DiskReadPool},
-    shared::SharedState,
-    start_error::StartError,
+    settings::live::LiveSettings,
     state::{
         ClusterState, HubLock, LeaseTable, Lifecycle, LocalProposal, RaftStatus, ReadWaiter, ThreadQueues,
-        peers::Peers,
+        shared::SharedState, threads::spawn,
     },
-    threads::{self, catchup::CatchUpParts, guard::spawn, log::LogParts, replica::ReplicaParts},
-    types::MemberClock,
+    storage::{
+        comparison::checker::CorruptionChecker, disk::files::MemberDisk, full_disk::FullDiskMonitor,
+        open::OpenMember,
+    },
+    types::{
+        MemberClock,
+        observer::{EndReason, MemberFailure, Observer},
+        start_error::StartError,
+    },
 };
 use cairn_core::{
     boot::{BootError, BootedMember, draw},
@@ -259,15 +269,15 @@ fn start_threads(
         spawn(shared, name, move || pool.work(thread))
     };
     let threads = vec![
-        spawn(shared, "checkpointer", move || threads::checkpointer::run(&checkpointer))?,
-        spawn(shared, "catchup", move || threads::catchup::run(&catch_up))?,
+        spawn(shared, "checkpointer", move || crate::storage::upkeep::checkpointer::run(&checkpointer))?,
+        spawn(shared, "catchup", move || crate::service::watch_catchup::run(&catch_up))?,
         spawn_worker("storage-0", shared.queues.log.pool(), 0)?,
         spawn_worker("storage-1", shared.queues.log.pool(), 1)?,
         spawn_worker("replica", shared.queues.replica.pool(), 0)?,
     ];
-    threads::log::start(log_parts(shared));
-    threads::state::start(shared, state);
-    threads::replica::start(replica_parts(shared), replica);
+    crate::raft::log::start(log_parts(shared));
+    crate::raft::apply::start(shared, state);
+    crate::raft::replica::start(replica_parts(shared), replica);
     Ok(threads)
 }
 

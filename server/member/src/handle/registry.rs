@@ -6,12 +6,12 @@
 
 use super::Member;
 use crate::{
-    cluster_settings::table::SettingValues,
-    state::NodeStatus,
-    transport::{
+    peer::transport::{
         dialer::{ConnectError, PeerDialer},
         http::{PeerResponse, request_peer},
     },
+    settings::cluster::table::SettingValues,
+    state::NodeStatus,
     types::Caller,
 };
 use bytes::Bytes;

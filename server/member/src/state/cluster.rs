@@ -6,13 +6,15 @@
 //! Never     proposes a change.
 
 use super::{
-    peers::Peers,
     raft::RaftStatus,
     removed::{NodeStatus, RemovalLog},
     routing::Routing,
     version::{STORAGE_VERSION_SINCE, StorageVersion},
 };
-use crate::{live_settings::LiveSettings, transport::headers::PeerIdentity};
+use crate::{
+    peer::{table::Peers, transport::headers::PeerIdentity},
+    settings::live::LiveSettings,
+};
 use cairn_core::{ClusterId, MemberId, Version, registry::Registry, state::ClusterView};
 use cairn_proto::etcdserverpb as pb;
 use parking_lot::Mutex;

@@ -7,8 +7,8 @@
 
 use super::{cluster::ClusterState, damage::StoreDamage, queues::ThreadQueues};
 use crate::{
-    config::{EndReason, FailureKind, MemberFailure},
     scheduling::admission::AdmissionQueue,
+    types::observer::{EndReason, FailureKind, MemberFailure},
 };
 use std::{
     sync::{

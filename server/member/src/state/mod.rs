@@ -9,15 +9,17 @@
 mod cluster;
 mod compactions;
 mod damage;
+mod events;
 mod hub;
 mod journal;
 mod leases;
 mod lifecycle;
-pub(crate) mod peers;
 mod queues;
 mod raft;
 mod removed;
 mod routing;
+pub(crate) mod shared;
+pub(crate) mod threads;
 mod timeouts;
 mod version;
 

@@ -7,8 +7,7 @@
 
 use crate::{
     scheduling::inbox::Inbox,
-    stages::Stopwatch,
-    types::{DefragmentError, ErasureError},
+    types::{DefragmentError, ErasureError, stages::Stopwatch},
 };
 use cairn_core::{
     EntryId, LogIndex, RpcError,

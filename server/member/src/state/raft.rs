@@ -6,7 +6,7 @@
 //!           reads at least that view.
 //! Never     decides anything.
 
-use crate::stages::RecentSyncs;
+use crate::types::stages::RecentSyncs;
 use cairn_core::{EntryId, replica::Health};
 use parking_lot::Mutex;
 use std::{

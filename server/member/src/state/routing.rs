@@ -4,7 +4,7 @@
 //! Owns      the current route, and the bounds on what is forwarded.
 //! Never     chooses the route: `forwarding::monitor` does.
 
-use crate::{scheduling::fair_semaphore::FairSemaphore, transport::forwarding::Upstream};
+use crate::{peer::transport::forwarding::Upstream, scheduling::fair_semaphore::FairSemaphore};
 use std::sync::{
     Arc,
     atomic::{AtomicBool, Ordering::Relaxed},

@@ -6,7 +6,7 @@
 //! Never     says that the proposal was not done: it may still be applied (LIMIT-8).
 
 use super::cluster::ClusterState;
-use crate::options::MemberOptions;
+use crate::settings::options::MemberOptions;
 use cairn_core::RpcError;
 use cairn_proto::errors;
 use std::{

@@ -4,7 +4,7 @@
 //! Owns      the kinds of tokens, and the defaults.
 //! Never     creates or verifies a token.
 
-use crate::flags::default_of;
+use crate::settings::flags::default_of;
 use cairn_host::security::jwt::JwtConfig;
 
 /// How the member makes tokens.

@@ -5,7 +5,7 @@
 //! Never     hashes a store, or asks a peer.
 
 use super::progress::ComparisonProgress;
-use crate::flags::default_of;
+use crate::settings::flags::default_of;
 use cairn_mvcc::Revision;
 use std::{ops::Range, time::Duration};
 

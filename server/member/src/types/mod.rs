@@ -9,8 +9,11 @@ mod client;
 mod clock;
 mod comparison;
 mod names;
+pub(crate) mod observer;
 mod progress;
 mod reports;
+pub mod stages;
+pub(crate) mod start_error;
 
 pub use auth::{AuthConfig, TokenKind};
 pub use client::Caller;

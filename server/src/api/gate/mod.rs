@@ -23,7 +23,7 @@ use cairn_host::{
     net::transport::connection::ConnectionState,
     security::pki::{PkiDir, renewal::OwnCertificate},
 };
-use cairn_member::{Member, MemberId, RpcError, transport::handshake::REMOVED};
+use cairn_member::{Member, MemberId, RpcError, peer::transport::handshake::REMOVED};
 use certificate::{DROPPED, KeyStatus, MACHINE_REVOKED, REVOKED, UNRECORDED};
 use peers::PeerKeys;
 use std::{future::pending, sync::Arc, time::Duration};

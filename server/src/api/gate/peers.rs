@@ -15,7 +15,7 @@ use cairn_host::{
     net::transport::{body::ResponseBody, connection::ConnectionState},
     security::pki::{authority::KEYS_FILE, renewal::OwnCertificate},
 };
-use cairn_member::{Member, transport::http::reply};
+use cairn_member::{Member, peer::transport::http::reply};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use http::{Response, StatusCode};
 use parking_lot::Mutex;

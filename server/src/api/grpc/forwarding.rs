@@ -17,7 +17,9 @@ use crate::api::{ApiState, RemoteClient};
 use bytes::Bytes;
 use cairn_core::RETRY_ELSEWHERE;
 use cairn_host::net::transport::{body::ResponseBody, upload::IncomingBody};
-use cairn_member::{ForwardError, ForwardedCall, Forwarder, PendingWrite, peers::accept_forwarded_call};
+use cairn_member::{
+    ForwardError, ForwardedCall, Forwarder, PendingWrite, peer::server::accept_forwarded_call,
+};
 use cairn_proto::{errors, etcdserverpb::RangeRequest, outcome::WriteOutcome, policy::Rpc};
 use http::{Request, Response};
 use prost::Message as _;

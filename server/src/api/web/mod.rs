@@ -38,7 +38,7 @@ use cairn_host::{
     memory::Account,
     net::transport::{body::ResponseBody, path},
 };
-use cairn_member::peer_client::members::{CLUSTER_ID, records};
+use cairn_member::peer::client::members::{CLUSTER_ID, records};
 use cairn_proto::{
     errors,
     etcdserverpb::MemberListRequest,

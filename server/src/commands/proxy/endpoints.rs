@@ -18,7 +18,7 @@ use cairn_host::{
         settings::{AllowedSubjects, DialTlsSettings, ServerTrust, TlsProtocol},
     },
 };
-use cairn_member::transport::dialer::{ConnectError, PeerDialer};
+use cairn_member::peer::transport::dialer::{ConnectError, PeerDialer};
 use cairn_proxy::tcp::GatewayTarget;
 use futures_util::future::join_all;
 use std::{

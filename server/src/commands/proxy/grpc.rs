@@ -36,7 +36,7 @@ use cairn_host::{
     },
 };
 use cairn_http2::{KeepAlive, PREFACE, PingPolicy, RequestHead};
-use cairn_member::transport::dialer::{ConnectError, PeerDialer};
+use cairn_member::peer::transport::dialer::{ConnectError, PeerDialer};
 use cairn_proto::policy::Rpc;
 use cairn_proxy::{DialSettings, Proxy, ProxyRegistration, ProxySettings};
 use futures_util::FutureExt as _;

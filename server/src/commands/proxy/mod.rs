@@ -20,7 +20,7 @@ use cairn_host::{
         rlimits, signals, systemd,
     },
 };
-use cairn_member::transport::dialer::PeerDialer;
+use cairn_member::peer::transport::dialer::PeerDialer;
 use cairn_proxy::{MemberConnection, MemoryShare, ProxyHost, tcp::TcpGateway};
 use flags::ProxyCommand;
 use futures_util::future::BoxFuture;

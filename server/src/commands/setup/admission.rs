@@ -30,8 +30,10 @@ use cairn_host::security::pki::{
 };
 use cairn_member::{
     ClusterOrigin,
-    peer_client::members::{CLUSTER_ID, MEMBERS},
-    transport::http::request_peer,
+    peer::{
+        client::members::{CLUSTER_ID, MEMBERS},
+        transport::http::request_peer,
+    },
 };
 use http::{Method, StatusCode};
 use rcgen::KeyPair;

@@ -18,7 +18,7 @@ use cairn_host::security::{
     },
 };
 use cairn_insight::{SettingsRequest, settings_client::SettingsClient};
-use cairn_member::transport::dialer::PeerDialer;
+use cairn_member::peer::transport::dialer::PeerDialer;
 use cairn_proto::{
     errors,
     etcdserverpb::{

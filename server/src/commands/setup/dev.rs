@@ -12,7 +12,7 @@ use super::{
     service::log_tail,
 };
 use cairn_host::process::signals;
-use cairn_member::transport::dialer::PeerDialer;
+use cairn_member::peer::transport::dialer::PeerDialer;
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 use serde_json::json;
 use std::{

@@ -23,7 +23,8 @@ use cairn_host::security::{
     tls::DialTls,
 };
 use cairn_member::{
-    MemberOptions, offline, peer_client::members::fetch_members, transport::dialer::PeerDialer,
+    MemberOptions, offline,
+    peer::{client::members::fetch_members, transport::dialer::PeerDialer},
 };
 use cairn_proto::etcdserverpb as pb;
 use cairn_tls::x509::unix_seconds;

@@ -17,7 +17,7 @@ use crate::enrollment::former_members::{
 use cairn_client::race;
 use cairn_core::{etcd::EtcdDatabase, registry::Registry, state::members::peer_urls_of};
 use cairn_host::{net::urls::PeerUrl, security::pki::PkiDir};
-use cairn_member::{offline, peer_client::members::fetch_members};
+use cairn_member::{offline, peer::client::members::fetch_members};
 use cairn_proto::membershippb::Member;
 use futures_util::future::join_all;
 use std::{

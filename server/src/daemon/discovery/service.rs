@@ -15,7 +15,7 @@ use cairn_client::{
     Channel, ConnectionOptions, Credentials, Dialer, Endpoint, EndpointEvent, Io, ResumingWatcher,
 };
 use cairn_host::security::tls::{DialTls, load::TlsError};
-use cairn_member::{MemberId, transport::dialer::PeerDialer};
+use cairn_member::{MemberId, peer::transport::dialer::PeerDialer};
 use cairn_proto::etcdserverpb::{self as pb, kv_client::KvClient};
 use futures_util::future::BoxFuture;
 use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration};

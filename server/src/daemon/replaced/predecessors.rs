@@ -24,7 +24,10 @@ use cairn_host::{
         settings::{DialTlsSettings, ServerTrust},
     },
 };
-use cairn_member::{Member, peer_client::members::fetch_members, transport::dialer::PeerDialer};
+use cairn_member::{
+    Member,
+    peer::{client::members::fetch_members, transport::dialer::PeerDialer},
+};
 use futures_util::future::join_all;
 use std::{convert::Infallible, sync::Arc, time::Duration};
 use tokio::{

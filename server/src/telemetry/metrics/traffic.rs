@@ -7,8 +7,7 @@
 
 use super::{Counter, Gauge, Histogram};
 use cairn_member::{
-    MemberStatus,
-    config::PeerTime,
+    MemberStatus, PeerTime,
     stages::{RequestStage, StageTimes},
 };
 use cairn_syntax::MetricsText;

@@ -2,7 +2,7 @@
 //! The members that a backup talks to: the calls of `history.proto`, answered from a model's history.
 //!
 //! Owns      pages, cursors, holds, and members that are slow, fail, or have different histories.
-//! Holds     it answers as `server/member/src/requests/history.rs` does.
+//! Holds     it answers as `server/member/src/service/history.rs` does.
 //! Never     shares that code, so the process tests must show that the two agree.
 
 use crate::history::{Entry, History};

@@ -44,7 +44,7 @@ fn check(member: &Member, name: &str, value: &str) -> Result<String, SettingErro
         });
     };
     if value.is_empty() {
-        check_quota(member, setting, cairn_member::config::QUOTA_BYTES_DEFAULT.unsigned_abs())?;
+        check_quota(member, setting, cairn_member::QUOTA_BYTES_DEFAULT.unsigned_abs())?;
         return Ok(String::new());
     }
     if setting == ClusterSetting::CertificateHosts && member.registry().authority.is_none() {

@@ -1,0 +1,67 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The peer port: serves the requests of other members.
+//!
+//! Owns      the routes of that port.
+//! Holds     a caller is admitted before its request is served.
+//! Never     is used by another layer: they call peers through `transport` and `peer_client`.
+
+mod accept;
+pub(crate) mod callers;
+pub mod disk_space;
+pub(crate) mod forwarded;
+pub mod leases;
+pub mod members;
+mod slices;
+mod unknown_callers;
+
+use crate::{
+    handle::Member,
+    peer::{
+        client::{
+            disk_space::DISK_SPACE,
+            progress::{PROGRESS, progress_text},
+        },
+        transport::http::reply,
+    },
+};
+use ::http::{Request, Response, StatusCode};
+use cairn_host::net::transport::{body::ResponseBody, upload::IncomingBody};
+
+pub use forwarded::accept_forwarded_call;
+
+/// Returns whether this module serves `path` of the peer port.
+pub fn is_ours(path: &str) -> bool {
+    accept::is_ours(path)
+        || forwarded::is_ours(path)
+        || leases::is_ours(path)
+        || members::is_ours(path)
+        || path == DISK_SPACE
+        || path == PROGRESS
+}
+
+/// Serves a request from `address`. `is_certified` says that the caller has shown a member's certificate.
+pub async fn serve_from(
+    member: &Member,
+    address: &str,
+    is_certified: bool,
+    request: Request<IncomingBody>,
+) -> Response<ResponseBody> {
+    let shared = member.shared();
+    let path = request.uri().path();
+    if accept::is_ours(path) {
+        return accept::serve(member, address, request).await;
+    }
+    if forwarded::is_ours(path) {
+        return forwarded::serve(shared, is_certified, request).await.unwrap_or_else(Into::into);
+    }
+    match callers::admit(shared, is_certified, request.headers()) {
+        Ok(_) if leases::is_ours(path) => leases::serve(member, request).await,
+        Ok(_) if path == DISK_SPACE => disk_space::serve(member),
+        Ok(_) if path == PROGRESS => reply(StatusCode::OK, progress_text(shared.raft.health())),
+        Ok(caller_kind) => members::serve_to(member, caller_kind, request).await,
+        Err(rejection) => {
+            shared.peers.refuse_caller(None, &rejection.1);
+            rejection.into()
+        }
+    }
+}

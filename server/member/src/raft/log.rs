@@ -1,0 +1,213 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The WAL's stage: makes one write and one fsync for everything that was appended since the last one.
+//!
+//! Owns      the calls of `Wal::sync` and `Wal::seal`, and the pace of the WAL's end marker.
+//! Holds     an entry is reported as durable only after a sync that covers it.
+//! Never     continues after a failed write, unless it only lacked disk space or a file descriptor: the member ends, and
+//!           recovers from the WAL.
+
+use crate::{
+    state::{
+        CheckpointMessage, Lifecycle, RaftStatus, ThreadQueues,
+        threads::{GuardedStage, IDLE},
+    },
+    storage::disk::files::MemberDisk,
+    types::observer::Observer,
+};
+use cairn_core::replica::Input;
+use cairn_engine::{Error, wal::Wal};
+use cairn_scheduler::stage::{NextTurn, Runner, Stage};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+use tracing::warn;
+
+/// After this time without an append the newest batch is sealed. Then corruption of it can be proven.
+const QUIET: Duration = Duration::from_millis(100);
+/// The end marker lags by the writes of at most this time. Otherwise each sync would cost a further system
+/// call.
+const MARKER_LAG: Duration = Duration::from_millis(10);
+/// The pause before the next try on a full disk, or without a free file descriptor.
+const SHORTAGE_RETRY: Duration = Duration::from_millis(200);
+
+/// The parts of the member that the WAL's stage uses.
+pub(crate) struct LogParts {
+    pub observer: Arc<dyn Observer>,
+    pub raft: Arc<RaftStatus>,
+    pub queues: Arc<ThreadQueues>,
+    pub life: Arc<Lifecycle>,
+    pub disk: Arc<MemberDisk>,
+}
+
+struct LogStage {
+    parts: LogParts,
+    requests: Vec<()>,
+    /// When to seal the newest batch. `None` if it is sealed.
+    seal_at: Option<Instant>,
+    marker_pace: MarkerPace,
+    /// The last write of the end marker has failed.
+    is_marker_failing: bool,
+}
+
+/// Decides which syncs write the end marker: the first after a pause, and then as few as [`MARKER_LAG`] allows.
+#[derive(Default)]
+struct MarkerPace {
+    last_sync: Option<Instant>,
+    first_unmarked_sync: Option<Instant>,
+}
+
+impl MarkerPace {
+    /// Returns whether the sync that has just `ended` must write the marker.
+    fn is_due_after(&mut self, ended: Instant) -> bool {
+        let since = self.first_unmarked_sync.or(self.last_sync);
+        let is_due = since.is_none_or(|since| ended >= since + MARKER_LAG);
+        self.first_unmarked_sync = if is_due { None } else { self.first_unmarked_sync.or(Some(ended)) };
+        self.last_sync = Some(ended);
+        is_due
+    }
+}
+
+pub(crate) fn start(parts: LogParts) {
+    let queues = parts.queues.clone();
+    let life = parts.life.clone();
+    let marker_pace = MarkerPace::default();
+    let stage =
+        LogStage { parts, requests: Vec::new(), seal_at: None, marker_pace, is_marker_failing: false };
+    queues.log.start(Box::new(GuardedStage { name: "log", life, stage }), NextTurn::Now);
+}
+
+impl Stage for LogStage {
+    fn turn(&mut self, _: Runner) -> NextTurn {
+        let parts = &self.parts;
+        // The queue is emptied before the sync, so an append that the sync misses leaves a request for the next turn.
+        self.requests.clear();
+        let is_open = parts.queues.log.drain(&mut self.requests);
+        // After a failure nothing more is written: the next start recovers from what is durable.
+        if parts.life.has_failed() {
+            return NextTurn::Never;
+        }
+        if !is_open {
+            sync(parts);
+            seal(parts);
+            self.mark_end();
+            return NextTurn::Never;
+        }
+        if !self.requests.is_empty() {
+            if let Some((batch, ended)) = sync(parts) {
+                self.seal_at = Some(ended + QUIET);
+                if self.marker_pace.is_due_after(ended) {
+                    self.mark_end();
+                }
+                let queues = &self.parts.queues;
+                // The replica's turn may commit entries. This thread then applies them, and wakes no other.
+                queues.log.end_turn_soon();
+                // A closed queue means that the member ends, and then no stage needs this message.
+                queues.replica.push_as_guest(Input::Durable { batch }.into()).ok();
+            }
+        } else if self.seal_at.is_some_and(|time| time <= Instant::now()) {
+            self.seal_at = None;
+            seal(parts);
+            self.mark_end();
+        }
+        NextTurn::At(self.seal_at.unwrap_or_else(|| Instant::now() + IDLE))
+    }
+}
+
+impl LogStage {
+    fn mark_end(&mut self) {
+        let marked = self.parts.disk.watch_log_write(Instant::now(), Wal::mark_end);
+        if let Err(error) = &marked
+            && !self.is_marker_failing
+        {
+            warn!(%error, "cannot write the end marker of the WAL; the member continues without it");
+        }
+        self.is_marker_failing = marked.is_err();
+    }
+}
+
+/// Returns the number of the newest durable batch and the end of its sync, or `None` if the member has failed.
+fn sync(parts: &LogParts) -> Option<(u64, Instant)> {
+    let started = Instant::now();
+    let mut failures: u32 = 0;
+    let mut lacks_descriptor = false;
+    loop {
+        let is_first_attempt = failures == 0 && !lacks_descriptor;
+        let attempt_began = if is_first_attempt { started } else { Instant::now() };
+        let (synced, ended) = parts.disk.time_log_write(attempt_began, Wal::sync);
+        match synced {
+            Ok(point) => {
+                parts.disk.space.set_log_waits(false);
+                parts.disk.space.reserves.log_failed(0);
+                parts.observer.wal_synced((ended - started).as_secs_f64());
+                parts.raft.syncs.lock().record(point.last_index, started..ended);
+                parts.disk.db.log_durable(point.last_index);
+                return Some((point.batch_no.0, ended));
+            }
+            // The next try may take room from the reserve.
+            Err(Error::NoSpace { .. }) if failures == 0 => {
+                failures = 1;
+                parts.disk.space.reserves.log_failed(failures);
+            }
+            // Nothing is lost: the appended entries stay queued, and no new write that takes room is admitted.
+            Err(error @ Error::NoSpace { .. }) => {
+                parts.disk.space.set_log_waits(true);
+                parts.disk.measure_space(0);
+                // The checkpointer knows what can be given back.
+                parts.queues.checkpointer.extend([CheckpointMessage::Checkpoint]);
+                if parts.life.is_ended() {
+                    parts.life.fail(error);
+                    return None;
+                }
+                std::thread::sleep(SHORTAGE_RETRY);
+                failures = failures.saturating_add(1);
+                parts.disk.space.reserves.log_failed(failures);
+            }
+            // The entries stay queued here too. To the other members, this one looks as if its disk hung.
+            Err(error @ Error::TooManyOpenFiles { .. }) if !parts.life.is_ended() => {
+                if !lacks_descriptor {
+                    warn!(%error, "writes wait for a free file descriptor");
+                }
+                lacks_descriptor = true;
+                std::thread::sleep(SHORTAGE_RETRY);
+            }
+            Err(error) => {
+                parts.life.fail(parts.disk.failure_of(error));
+                return None;
+            }
+        }
+    }
+}
+
+fn seal(parts: &LogParts) {
+    let (sealed, _) = parts.disk.time_log_write(Instant::now(), Wal::seal);
+    match sealed {
+        Ok(()) => {}
+        Err(Error::NoSpace { .. } | Error::TooManyOpenFiles { .. }) => {}
+        Err(error) => parts.life.fail(parts.disk.failure_of(error)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the syncs that write the marker. All times are in milliseconds.
+    fn marked(syncs: &[u64]) -> Vec<u64> {
+        let begin = Instant::now();
+        let mut pace = MarkerPace::default();
+        syncs.iter().copied().filter(|ms| pace.is_due_after(begin + Duration::from_millis(*ms))).collect()
+    }
+
+    #[test]
+    fn a_write_after_a_pause_is_marked_at_once() {
+        assert_eq!(marked(&[0, 10, 20, 500]), [0, 10, 20, 500]);
+        assert_eq!(marked(&[0, 1, 2, 12]), [0, 12]);
+    }
+
+    #[test]
+    fn the_writes_after_the_marker_span_less_than_10_ms() {
+        assert_eq!(marked(&Vec::from_iter(0..25)), [0, 11, 22]);
+        assert_eq!(marked(&[0, 7, 14, 21, 28, 35, 42]), [0, 21, 42]);
+    }
+}

@@ -1,0 +1,130 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `cairnpb.Limits`: sets, removes and lists the limits of users and prefixes.
+//!
+//! Owns      the path of a change through the member, and the entries that drive the first count of a prefix.
+//! Holds     1. the first limit is proposed only if every member is connected, and has said that it knows limits;
+//!           2. a change that cannot succeed puts nothing into the Raft log.
+//! Never     checks a write against the limits: the state does, when it applies it.
+
+use crate::{
+    raft::{linearizer::Linearizer, proposer::Proposer},
+    service::authorizer::Authorizer,
+    state::ClusterState,
+    types::{ClientContext, MemberClock},
+};
+use cairn_core::{
+    RpcError,
+    admission::ClientId,
+    auth::Identity,
+    limits::{
+        ChangeRequest, LimitList, LimitStatus, Subject, cell::LimitsCell, entry::LimitEntry, unsupported_by,
+    },
+};
+use cairn_proto::errors;
+use std::sync::Arc;
+use tracing::{info, warn};
+
+/// Serves the Limits service, and holds users to their rates.
+pub(crate) struct LimitHandler {
+    pub clock: MemberClock,
+    pub cluster: Arc<ClusterState>,
+    pub linearizer: Arc<Linearizer>,
+    pub auth: Arc<Authorizer>,
+    pub proposer: Arc<Proposer>,
+    pub limits: Arc<LimitsCell>,
+}
+
+impl LimitHandler {
+    /// Sets or removes a limit. Returns once a new limit of a prefix has counted its keys.
+    pub async fn change_limit(
+        &self,
+        client: &ClientContext,
+        request: ChangeRequest,
+    ) -> Result<LimitList, RpcError> {
+        self.linearizer.check_can_respond().await?;
+        self.linearizer.catch_up().await.map_err(|error| self.linearizer.read_error(error))?;
+        let subject = request.subject.clone();
+        let before = self.limit_of(&request.subject);
+        request.applied_to(before.as_ref().map(|status| &status.limit))?;
+        if self.limits.is_empty() {
+            self.check_first_limit(&subject)?;
+        }
+        let by = self.auth.identity(client).await?;
+        self.propose_limit_entry(client.id, LimitEntry::Change(request), by.as_ref()).await?;
+        self.log_change(&subject, by.as_ref());
+        while self.limit_of(&subject).is_some_and(|status| status.is_counting) {
+            self.propose_limit_entry(client.id, LimitEntry::Count(()), None).await?;
+        }
+        Ok(LimitList::new(self.limit_of(&subject).into_iter().collect(), self.auth.users.enabled()))
+    }
+
+    /// Lists the limits. The usage of prefixes includes every write that was answered before.
+    pub async fn list_limits(&self) -> Result<LimitList, RpcError> {
+        self.linearizer.catch_up().await?;
+        Ok(LimitList::new(self.limit_statuses(), self.auth.users.enabled()))
+    }
+
+    /// Returns the limits as this member has applied them.
+    pub fn limit_statuses(&self) -> Vec<LimitStatus> {
+        self.limits.list(self.clock.now_ns())
+    }
+
+    /// Ends the counts whose requests were given up. A leader calls this from time to time.
+    pub async fn finish_counts(&self) {
+        while self.limits.is_counting() {
+            if let Err(error) =
+                self.propose_limit_entry(ClientId::default(), LimitEntry::Count(()), None).await
+            {
+                return warn!(error = error.text, "failed to count the keys of a limit");
+            }
+        }
+    }
+
+    fn limit_of(&self, subject: &Subject) -> Option<LimitStatus> {
+        self.limit_statuses().into_iter().find(|status| status.limit.subject == *subject)
+    }
+
+    /// Checks that every member can apply a first limit, and that apply will not refuse it.
+    fn check_first_limit(&self, subject: &Subject) -> Result<(), RpcError> {
+        if !subject.is_prefix() && !self.auth.users.auth().has_user(&String::from_utf8_lossy(&subject.name)) {
+            return Err(errors::USER_NOT_FOUND);
+        }
+        let is_ready = |id: u64| {
+            let peers = &self.cluster.peers;
+            id == self.cluster.member_id.0 || (peers.knows_limits(id) && peers.connected_since(id).is_some())
+        };
+        let unready = self.cluster.view().members.iter().map(|member| member.id).find(|id| !is_ready(*id));
+        unready.map_or(Ok(()), |id| Err(unsupported_by(id)))
+    }
+
+    async fn propose_limit_entry(
+        &self,
+        client: ClientId,
+        entry: LimitEntry,
+        by: Option<&Identity>,
+    ) -> Result<(), RpcError> {
+        let id = self.proposer.ids.draw();
+        self.proposer.propose_bytes(client, id, entry.encode_by(id, by)).await.map(drop)
+    }
+
+    fn log_change(&self, subject: &Subject, by: Option<&Identity>) {
+        let name = subject.name.escape_ascii().to_string();
+        let (prefix, user) = if subject.is_prefix() { (Some(name), None) } else { (None, Some(name)) };
+        let by = by.map(|by| &*by.user);
+        let Some(LimitStatus { limit, .. }) = self.limit_of(subject) else {
+            return info!(prefix, user, "changed-by" = by, "removed a limit");
+        };
+        let count = Some(limit.count_max);
+        let (keys, requests) = if subject.is_prefix() { (count, None) } else { (None, count) };
+        info!(
+            prefix,
+            user,
+            "changed-by" = by,
+            keys,
+            requests,
+            bytes = limit.bytes_max,
+            "only-reports" = limit.only_reports,
+            "set a limit"
+        );
+    }
+}
