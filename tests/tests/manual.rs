@@ -38,7 +38,7 @@ fn the_references_say_what_the_programs_and_the_chart_say() {
 
 #[test]
 fn the_charts_show_the_figures_of_their_tables() {
-    run("python3 -B tools/cairn-bench/chart.py", &["--check"]).unwrap_or_else(|text| panic!("{text}"));
+    run("python3 -B benches/cairn-bench/chart.py", &["--check"]).unwrap_or_else(|text| panic!("{text}"));
 }
 
 #[test]

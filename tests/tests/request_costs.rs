@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! No change makes a lone request dearer unnoticed.
 //!
-//! Owns      the comparison of the release daemon with `tools/cairn-bench/request-costs.md`.
+//! Owns      the comparison of the release daemon with `benches/cairn-bench/request-costs.md`.
 //! Never     judges a time.
 
 use std::process::Command;
@@ -20,7 +20,7 @@ fn a_lone_request_costs_no_more_than_its_page_states() {
         return tools::skip("valgrind, strace or openssl is missing");
     }
     let mut command = bounded_command(LIFE_S);
-    command.current_dir(xtask::root().join("tools/cairn-bench"));
+    command.current_dir(xtask::root().join("benches/cairn-bench"));
     command.args(["python3", "instructions.py", "--check=request-costs.md"]);
     let output = command.arg(tools::cairn_bench()).arg(tools::cairn()).output().expect("Python runs");
     println!("{}", String::from_utf8_lossy(&output.stdout));

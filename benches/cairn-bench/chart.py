@@ -113,7 +113,7 @@ def main() -> None:
         if not arguments.check:
             (DOCS / name).write_text(text, encoding="utf-8")
         elif (DOCS / name).read_text(encoding="utf-8") != text:
-            sys.exit(f"docs/{name} differs from its table: run tools/cairn-bench/chart.py without --check")
+            sys.exit(f"docs/{name} differs from its table: run benches/cairn-bench/chart.py without --check")
 
 
 if __name__ == "__main__":
