@@ -586,11 +586,11 @@ fn a_size_counts_in_thousands_only_if_its_unit_ends_in_b_without_an_i() {
         ("0.0009765625k", 1),
         ("16383P", 16383 << 50),
     ] {
-        assert_eq!(cairn_syntax::parse_size(text), Some(bytes), "{text}");
+        assert_eq!(cairn_common::syntax::parse_size(text), Some(bytes), "{text}");
     }
     for text in ["", "G", ".G", "1.5", "1.5B", "1..5G", "-1G", "1 ", "1Gbit", "1X", "1é", "0.0001K", "16384P"]
     {
-        assert_eq!(cairn_syntax::parse_size(text), None, "{text}");
+        assert_eq!(cairn_common::syntax::parse_size(text), None, "{text}");
     }
 }
 

@@ -48,7 +48,7 @@ fn every_case_of_the_past_names_its_tests_or_what_is_missing() {
 }
 
 /// The folders of fuzz tests. Each target has a directory with its corpus there.
-const CORPORA: [&str; 6] = ["engine", "engine/bbolt", "engine/mvcc", "server/core", "server/http2", "server"];
+const CORPORA: [&str; 6] = ["engine", "server/etcd", "engine/mvcc", "server/core", "server/http2", "server"];
 const FUZZ_TARGETS_MIN: usize = 30;
 
 #[test]

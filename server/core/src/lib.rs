@@ -17,7 +17,6 @@ pub mod compactor;
 pub mod convert;
 pub mod data_dir_owner;
 pub mod divergence;
-pub mod etcd;
 pub mod force;
 pub mod founders;
 pub mod history;

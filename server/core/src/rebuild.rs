@@ -22,10 +22,10 @@ use prost::Message as _;
 use std::collections::BTreeMap;
 
 /// The maximum number of leases in one transaction.
-pub(crate) const TXN_RECORDS: usize = 10_000;
+pub const TXN_RECORDS: usize = 10_000;
 /// The index of the entry that granted a loaded lease. No entry did, so this names the first entry, which never
 /// grants a lease.
-pub(crate) const GRANTED_INDEX: u64 = 1;
+pub const GRANTED_INDEX: u64 = 1;
 
 /// Loads leases, given as their TTLs by id.
 ///

@@ -8,7 +8,6 @@
 mod auth;
 mod cluster;
 mod data_dir_owner;
-mod etcd;
 mod fetch;
 mod force;
 mod mirror;

@@ -6,7 +6,7 @@
 //! Never     ends a connection. Missed deadlines and the clients of a proxy cause the same frames as an attack.
 
 use crate::limits::{RESETS_MAX, RESETS_PER_SECOND};
-use cairn_bucket::TokenBucket;
+use cairn_common::bucket::TokenBucket;
 use std::time::Instant;
 
 pub(crate) struct ResetLimiter {

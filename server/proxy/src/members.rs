@@ -7,8 +7,8 @@
 
 use crate::{namespace::Namespace, upstream::Upstream};
 use bytes::Bytes;
+use cairn_common::syntax::JsonField;
 use cairn_proto::{etcdserverpb as pb, keys::end_of_prefix};
-use cairn_syntax::JsonField;
 use serde_json::{Value, json};
 use std::{convert::Infallible, sync::Arc, time::Duration};
 use tokio::time::sleep;

@@ -11,8 +11,8 @@ use crate::{
 };
 use bytes::Bytes;
 use cairn_client::race;
+use cairn_common::syntax::MetricsText;
 use cairn_proto::{errors, etcdserverpb as pb};
-use cairn_syntax::MetricsText;
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::Full;
 use hyper_util::rt::TokioIo;

@@ -5,8 +5,8 @@
 //! Holds     the result names each of these files that could not be read.
 //! Never     trusts a name for the order or the completeness of the lines: the marks show both.
 
+use cairn_common::syntax::escape_bytes;
 use cairn_insight::audit::{AuditFileError, AuditSearch};
-use cairn_syntax::escape_bytes;
 use std::{
     fmt::Display,
     fs::{self, File},

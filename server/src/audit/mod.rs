@@ -19,6 +19,7 @@ mod writer;
 pub(crate) use call::{CallAudit, RouteRequest};
 pub(crate) use run::begin_run;
 
+use cairn_common::syntax::MetricsText;
 use cairn_core::state::EndedLease;
 use cairn_insight::{
     AuditQuery, AuditResult,
@@ -26,7 +27,6 @@ use cairn_insight::{
 };
 use cairn_member::{AuditLevel, AuditLevels, LevelError, settings::flags::FlagValues};
 use cairn_mvcc::Event;
-use cairn_syntax::MetricsText;
 use output::AuditOutput;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use queue::{AuditedKey, LineGroup, LineQueue, QueueEntry};

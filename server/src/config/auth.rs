@@ -5,9 +5,9 @@
 //! Never     reads a key's file: `jwt` does.
 
 use super::{ConfigError, FlagReader, raw::ConfigWarning, refuse, warn};
+use cairn_common::syntax::parse_duration_ns;
 use cairn_host::security::jwt::{JwtConfig, SigningMethod};
 use cairn_member::{AuthConfig, TokenKind};
-use cairn_syntax::parse_duration_ns;
 use std::{collections::BTreeMap, path::PathBuf};
 
 /// Reads the settings of authentication (AU-6, AU-25, AU-28, AU-29).

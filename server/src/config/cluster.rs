@@ -6,13 +6,13 @@
 //! Never     contacts another member.
 
 use super::{ConfigError, DaemonOptions, refuse};
+use cairn_common::syntax::parse_list;
 use cairn_core::founders::parse_initial_cluster;
 use cairn_host::{
     dns::resolve,
     net::urls::{self, ListenUrl},
 };
 use cairn_proto::etcdserverpb::Member;
-use cairn_syntax::parse_list;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},

@@ -15,8 +15,8 @@ use super::{
     removed::{self, RemovedFlag},
     tree::{self, ConfigNode},
 };
+use cairn_common::syntax::{nearest, parse_int, whole_number};
 use cairn_member::settings::flags::{FILE_ONLY, FLAGS, Flag, FlagKind};
-use cairn_syntax::{nearest, parse_int, whole_number};
 use std::{rc::Rc, str::FromStr};
 
 /// The settings of a file, and the warnings about them.

@@ -5,11 +5,11 @@
 //! Never     decides the effect of a gate.
 
 use super::{ConfigError, raw::ConfigWarning};
+use cairn_common::syntax::{parse_bool, parse_list};
 use cairn_member::{
     AtStart, CompareConfig,
     settings::flags::{DEFAULT_LEASE_CHECKPOINTS, FlagSupport, GATES},
 };
-use cairn_syntax::{parse_bool, parse_list};
 use std::collections::BTreeMap;
 
 /// The gates that have an effect here.

@@ -5,8 +5,8 @@
 //! Never     opens an output.
 
 use super::{ConfigError, FlagReader, refuse};
+use cairn_common::syntax::parse_list;
 use cairn_host::log::{LogConfig, LogLevel, LogOutput, LogRotation};
-use cairn_syntax::parse_list;
 use std::{path::PathBuf, time::Duration};
 
 /// The size of a log file if `maxsize` is missing or 0.

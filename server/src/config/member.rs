@@ -10,12 +10,12 @@ use super::{
     raw::{ConfigWarning, RawConfig},
     refuse, units, warn,
 };
+use cairn_common::syntax::{parse_duration_ns, parse_int};
 use cairn_core::{AutoCompaction, boot::BootConfig};
 use cairn_member::{
     ClusterSetting, CompareConfig, MemberOptions,
     settings::flags::{DEFAULT_NAME, FlagValues},
 };
-use cairn_syntax::{parse_duration_ns, parse_int};
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
 /// A larger `--max-request-bytes` causes a warning, as in etcd (RT-7).

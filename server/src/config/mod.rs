@@ -35,10 +35,10 @@ pub(crate) use cluster::{default_host, has_same_urls, parse_members, position_by
 pub use gates::FeatureGates;
 
 use addresses::MemberAddresses;
+use cairn_common::syntax::{parse_bool, parse_duration_ns, parse_int, parse_list, parse_uint};
 use cairn_core::repair;
 use cairn_host::{net::urls::ListenUrl, security::tls::settings::DialTlsSettings};
 use cairn_member::{MemberOptions, settings::flags::FlagSupport};
-use cairn_syntax::{parse_bool, parse_duration_ns, parse_int, parse_list, parse_uint};
 use cairn_takeover::DataDirs;
 use discovery::DiscoveryMethod;
 use raw::{ConfigWarning, RawConfig};

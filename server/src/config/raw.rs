@@ -15,8 +15,10 @@ use super::{
     units,
 };
 use crate::config::encoding;
+use cairn_common::syntax::{
+    nearest, parse_bool, parse_duration_ns, parse_int, parse_list, parse_uint, wrapping,
+};
 use cairn_member::settings::flags::{self, FLAGS, Flag, FlagKind, variable_of};
-use cairn_syntax::{nearest, parse_bool, parse_duration_ns, parse_int, parse_list, parse_uint, wrapping};
 use std::collections::BTreeMap;
 
 /// The values of `--v2-deprecation`.

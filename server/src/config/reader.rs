@@ -6,9 +6,9 @@
 //! Never     knows what a flag means.
 
 use super::{ConfigError, raw::RawConfig};
+use cairn_common::syntax::{parse_bool, parse_duration_ns, parse_int, parse_list, parse_uint};
 use cairn_host::net::urls::{self, ListenUrl};
 use cairn_member::settings::flags::FLAGS;
-use cairn_syntax::{parse_bool, parse_duration_ns, parse_int, parse_list, parse_uint};
 use std::time::Duration;
 
 /// Reads values by flag name, and uses the default if none was given.

@@ -5,8 +5,8 @@
 //! Holds     every row `removed` of `tests/rules/flags.tsv` has a row here (`tests/flags.rs` checks it).
 //! Never     reads a source: an old name works as a flag, as an environment variable and as a key.
 
+use cairn_common::syntax::parse_bool;
 use cairn_member::settings::flags::{self, FlagKind};
-use cairn_syntax::parse_bool;
 
 /// The replacement of an old name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -7,6 +7,7 @@
 //! Never     reads a file.
 
 use super::{ConfigError, DaemonOptions, FlagReader, raw::ConfigWarning, refuse, warn};
+use cairn_common::syntax::parse_list;
 use cairn_host::{
     net::urls::{ListenAddress, ListenHost, ListenUrl},
     security::tls::{
@@ -17,7 +18,6 @@ use cairn_host::{
         },
     },
 };
-use cairn_syntax::parse_list;
 use std::path::{Path, PathBuf};
 
 /// TLS for one kind of listener.

@@ -5,11 +5,11 @@
 //! Holds     that form is logged, because a configuration must also work after a rollback to etcd.
 //! Never     changes a value that etcd reads.
 
-use cairn_member::settings::flags::{Flag, FlagKind};
-use cairn_syntax::{
+use cairn_common::syntax::{
     TimeUnits, format_duration, parse_duration_ns, parse_int, parse_periods, parse_size, parse_time_ns,
     parse_uint,
 };
+use cairn_member::settings::flags::{Flag, FlagKind};
 use std::time::Duration;
 
 const HOURS: [(&str, f64); 5] =

@@ -39,6 +39,7 @@ use crate::{
         observer::MetricsObserver,
     },
 };
+use cairn_common::syntax::format_duration;
 use cairn_core::{boot::BootError, data_dir_owner::UNFINISHED_DIR};
 use cairn_engine::{embedded::EmbeddedKind, io::StdVfs, without_advice};
 use cairn_host::{
@@ -58,7 +59,6 @@ use cairn_member::{
     AtStart, EndReason, FailureKind, Member, MemberOptions, StartError, TokenKind, offline,
     peer::transport::dialer::PeerDialer,
 };
-use cairn_syntax::format_duration;
 use cairn_takeover::{
     EtcdFiles, TakeoverError, is_beside_volume, is_member_missing, resolve_dirs, update_volume_notes,
 };

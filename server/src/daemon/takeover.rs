@@ -12,7 +12,7 @@ use crate::{
     config::DaemonOptions,
     takeover::{CallRoute, Stage, Takeover},
 };
-use cairn_core::etcd::Release;
+use cairn_etcd::Release;
 use cairn_host::process::{
     exit::{DaemonExit, ExitStatus},
     systemd,

@@ -17,8 +17,8 @@ use crate::{
     },
     telemetry::metrics::Metrics,
 };
+use cairn_common::syntax::format_size;
 use cairn_host::{log::Log, process::exit::ExitStatus};
-use cairn_syntax::format_size;
 use cairn_takeover::{TakeoverError, UndoState, resolve_dirs};
 use clap::Parser;
 use std::{error::Error, io::Write as _, path::PathBuf, sync::Arc, time::Duration};

@@ -114,7 +114,9 @@ impl Insight {
     /// Adds the settings of the audit log. Its path may well differ between members.
     fn add_audit_settings(&self, facts: &mut MemberFacts) {
         let mut add = |setting: ClusterSetting, value: String| {
-            facts.settings.insert(setting.name().to_owned(), cairn_syntax::escape_bytes(value.as_bytes()));
+            facts
+                .settings
+                .insert(setting.name().to_owned(), cairn_common::syntax::escape_bytes(value.as_bytes()));
         };
         let Some(audit) = self.audit() else { return add(ClusterSetting::AuditLog, String::new()) };
         let (level, prefix_levels) = audit.level_texts();

@@ -13,7 +13,7 @@ use super::{
     survey::{ClusterSurvey, name_of},
     wire::{HashResponse, Report, Step},
 };
-use cairn_core::etcd::DatabaseHashes;
+use cairn_etcd::DatabaseHashes;
 use cairn_proto::etcdserverpb as pb;
 use cairn_takeover::{DatabasePosition, HashScope, ScopedHash};
 use std::{convert::Infallible, time::Duration};

@@ -5,7 +5,8 @@
 //! Never     sends a message of etcd's Raft.
 
 use bytes::Bytes;
-use cairn_core::{Version, etcd::Release};
+use cairn_core::Version;
+use cairn_etcd::Release;
 use cairn_member::{
     peer::transport::{dialer::PeerDialer, http::request_peer},
     printable,

@@ -9,10 +9,8 @@
 
 use super::{Takeover, in_thread, wire::Stage};
 use cairn_client::{Channel, ResumingWatcher};
-use cairn_core::{
-    etcd::{EtcdDatabase, hash_database},
-    mirror::MirrorChange,
-};
+use cairn_core::mirror::MirrorChange;
+use cairn_etcd::{EtcdDatabase, hash_database};
 use cairn_host::run_blocking;
 use cairn_proto::{
     errors,

@@ -20,7 +20,7 @@ use super::{
 use crate::config::DaemonOptions;
 use backon::{ConstantBuilder, Retryable as _};
 use cairn_client::{Channel, ConnectionOptions, Endpoint};
-use cairn_core::etcd::{Release, ReplayError};
+use cairn_etcd::{Release, ReplayError};
 use cairn_insight::text::counted;
 use cairn_member::peer::transport::dialer::PeerDialer;
 use cairn_takeover::{DataDirs, EtcdFiles, TakeoverError, outer_wal_dir};
@@ -275,7 +275,7 @@ fn check_voters(survey: &ClusterSurvey) -> CheckResult {
     let counts = format!("{running} of {} up", counted(survey.voters().count() as u64, "voter"));
     let describe = |member| {
         let error = survey.answer_of(member)?.as_ref().err()?;
-        let urls = cairn_syntax::escape_bytes(member.peer_urls.join(",").as_bytes());
+        let urls = cairn_common::syntax::escape_bytes(member.peer_urls.join(",").as_bytes());
         Some(format!("; {} at {urls}: {error}", name_of(member)))
     };
     let down =
@@ -311,8 +311,9 @@ async fn check_swapped_members(takeover: &Takeover) -> CheckResult {
 fn first_reported_obstacle(survey: &ClusterSurvey) -> Option<String> {
     survey.members.iter().find_map(|member| {
         let obstacle = &survey.answer_of(member)?.as_ref().ok()?.obstacle;
-        (!obstacle.is_empty())
-            .then(|| format!("{}: {}", name_of(member), cairn_syntax::escape_bytes(obstacle.as_bytes())))
+        (!obstacle.is_empty()).then(|| {
+            format!("{}: {}", name_of(member), cairn_common::syntax::escape_bytes(obstacle.as_bytes()))
+        })
     })
 }
 

@@ -14,7 +14,8 @@ use super::{
     survey::ClusterSurvey,
     wire::{CallError, CopyPosition, HashResponse, Report, Stage, Step},
 };
-use cairn_core::{etcd::Release, quota::QuotaUsage, state::members::peer_urls_of};
+use cairn_core::{quota::QuotaUsage, state::members::peer_urls_of};
+use cairn_etcd::Release;
 use cairn_takeover::{
     DatabasePosition, EtcdFiles, FinishedStore, HashScope, HistoryCopy, Result, ScopedHash, SourcePage,
     TakeoverError, agreement::Origin,

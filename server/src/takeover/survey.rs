@@ -13,7 +13,7 @@ use super::{
     progress::RunningPosition,
     wire::{CallError, Report, Stage},
 };
-use cairn_core::etcd::Release;
+use cairn_etcd::Release;
 use cairn_member::{Member, MemberId, peer::client::members::fetch_members, printable};
 use cairn_proto::etcdserverpb as pb;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};

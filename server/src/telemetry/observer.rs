@@ -5,9 +5,9 @@
 //! Never     blocks the thread that reports an event.
 
 use crate::telemetry::metrics::{self, Metrics};
+use cairn_common::syntax::format_duration;
 use cairn_engine::ScrubStep;
 use cairn_member::{CommandKind, LeaseChanges, Observer, PeerTime, RequestKind};
-use cairn_syntax::format_duration;
 use std::{
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},

@@ -4,10 +4,8 @@
 //! Owns      the texts, each with its cause and the next step.
 //! Never     chooses an exit code.
 
-use cairn_core::{
-    etcd::{LoadError, ReplayError},
-    state::FatalError,
-};
+use cairn_core::state::FatalError;
+use cairn_etcd::{LoadError, ReplayError};
 use cairn_mvcc::OpError;
 use std::{
     io,

@@ -15,14 +15,11 @@ use crate::{
     revision_bound::revisions_max,
 };
 use bytes::Bytes;
-use cairn_core::{
-    etcd::{
-        DatabaseHashes, EtcdDatabase, EtcdTables, Release, Roster, hash_database, hash_revisions,
-        log::{EtcdEntry, LogError, LogReader, LogTail, sequence_of},
-        v2::{self, V2Snapshot},
-    },
-    mirror::MirrorChange,
-    state::members::Members,
+use cairn_core::{mirror::MirrorChange, state::members::Members};
+use cairn_etcd::{
+    DatabaseHashes, EtcdDatabase, EtcdTables, Release, Roster, hash_database, hash_revisions,
+    log::{EtcdEntry, LogError, LogReader, LogTail, sequence_of},
+    v2::{self, V2Snapshot},
 };
 use parking_lot::Mutex;
 use prost::Message;

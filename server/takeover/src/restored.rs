@@ -16,7 +16,7 @@ use crate::{
     store,
     volume_notes::{is_volume_missing, remove_volume_notes},
 };
-use cairn_core::etcd::{
+use cairn_etcd::{
     EtcdDatabase,
     log::{LogReader, LogTail},
     membership,

@@ -8,7 +8,7 @@
 //! Holds     the bound is never too low: an entry in doubt counts.
 //! Never     checks a permission or a comparison.
 
-use cairn_core::etcd::log::EtcdEntry;
+use cairn_etcd::log::EtcdEntry;
 use cairn_proto::etcdserverpb::{InternalRaftRequest, TxnRequest, request_op::Request};
 use prost::Message as _;
 

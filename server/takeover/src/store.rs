@@ -15,15 +15,11 @@ use crate::{
 };
 use bytes::Bytes;
 use cairn_core::{
-    ClusterId,
-    etcd::{EtcdDatabase, LogReplayer, Release, hash_change},
-    founders::Founders,
-    mirror::MirrorChange,
-    repair::store_file,
-    replay::replay,
+    ClusterId, founders::Founders, mirror::MirrorChange, repair::store_file, replay::replay,
     state::members::REMOVED,
 };
 use cairn_engine::{Db, InstallId, Options, View};
+use cairn_etcd::{EtcdDatabase, LogReplayer, Release, hash_change};
 use cairn_mvcc::{InspectedStore, PurgeBudget, PurgeProgress, SCHEMA, SmallTree, Store};
 use std::{
     fs::File,

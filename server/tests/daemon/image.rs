@@ -5,7 +5,7 @@ use crate::{
     members::{self, Members},
     support::{Daemon, run},
 };
-use cairn_core::etcd::EtcdDatabase;
+use cairn_etcd::EtcdDatabase;
 use cairn_proto::etcdserverpb as pb;
 use cairn_tests::request::{all_keys, put};
 use rustix::process::Signal;

@@ -13,12 +13,12 @@ use crate::{
     support::{Daemon, raw_call, until},
 };
 use cairn_core::{
-    etcd::EtcdDatabase,
     founders::{Founders, parse_initial_cluster},
     limits::{ChangeRequest, KEYS_PER_COUNT, LimitList, ListRequest, Subject},
     replay::replay,
 };
 use cairn_engine::{Db, InstallId, Options};
+use cairn_etcd::EtcdDatabase;
 use cairn_mvcc::SCHEMA;
 use cairn_proto::{
     authpb::permission::Type,

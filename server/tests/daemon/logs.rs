@@ -120,7 +120,9 @@ fn a_slow_request_names_its_stage_keys_sizes_and_client_and_no_value() {
         );
         assert_eq!(
             line["stage"].as_str(),
-            stages.max_by_key(|(_, time)| cairn_syntax::parse_duration_ns(time)).map(|(name, _)| name)
+            stages
+                .max_by_key(|(_, time)| cairn_common::syntax::parse_duration_ns(time))
+                .map(|(name, _)| name)
         );
         assert_eq!(line["request content"], "key:\"name\" value_size:14 compares:0 ops:1");
         assert_eq!(line["request size"], 26);

@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::io::{BufWriter, Write as _};
 use std::path::Path;
 
-use cairn_bbolt::{Layout, PairSink};
+use cairn_etcd::bbolt::{Layout, PairSink};
 use cairn_tests::{scale, tools};
 
 use crate::moving::support::must;

@@ -105,8 +105,8 @@ impl From<cairn_mvcc::OpError> for BackupError {
     }
 }
 
-impl From<cairn_core::etcd::LoadError> for BackupError {
-    fn from(error: cairn_core::etcd::LoadError) -> BackupError {
+impl From<cairn_etcd::LoadError> for BackupError {
+    fn from(error: cairn_etcd::LoadError) -> BackupError {
         BackupError::other(format!("the snapshot: {error}"))
     }
 }

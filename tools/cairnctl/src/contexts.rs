@@ -48,7 +48,7 @@ fn file() -> Option<PathBuf> {
 }
 
 fn present_endpoints(context: &ContextValues) -> Option<Vec<String>> {
-    let known = cairn_syntax::parse_list(context.get("endpoints")?);
+    let known = cairn_common::syntax::parse_list(context.get("endpoints")?);
     let pki = pki_dir::beside(context.get("cacert")?);
     pki_dir::current_endpoints(&pki, &known)
 }

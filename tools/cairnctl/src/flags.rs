@@ -14,7 +14,9 @@ use crate::{
     suggest::did_you_mean,
     text::quoted,
 };
-use cairn_syntax::{TimeUnits, parse_bool, parse_int, parse_list, parse_periods, parse_size, parse_time_ns};
+use cairn_common::syntax::{
+    TimeUnits, parse_bool, parse_int, parse_list, parse_periods, parse_size, parse_time_ns,
+};
 use std::{collections::BTreeMap, time::Duration};
 
 /// What a flag takes.

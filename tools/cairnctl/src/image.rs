@@ -14,15 +14,12 @@ use crate::{
     connect::{Client, LONG_CALL_TIMEOUT},
     failure::{Failure, FailureCode, Outcome},
 };
-use cairn_bbolt::Database;
-use cairn_core::{
-    Version,
-    etcd::{self, EtcdDatabase},
-};
+use cairn_core::Version;
 use cairn_engine_tool::{
     progress::{Progress, ProgressUnit},
     tasks::{SnapshotError, SnapshotFile},
 };
+use cairn_etcd::{self, EtcdDatabase, bbolt::Database};
 use cairn_mvcc::KvRef;
 use cairn_proto::etcdserverpb as pb;
 use sha2::{Digest as _, Sha256};
@@ -75,7 +72,7 @@ pub async fn fetch(client: &Client, mut file: &File) -> Outcome<String> {
 /// Writes a snapshot again for an older etcd, with a new checksum.
 pub fn convert(from: &File, version: Version, to: &File) -> Outcome {
     let mut out = BufWriter::new(to);
-    etcd::convert(from, version, &mut out).map_err(|error| Failure::error(error.to_string()))?;
+    cairn_etcd::convert(from, version, &mut out).map_err(|error| Failure::error(error.to_string()))?;
     out.flush()?;
     append_checksum(to)
 }

@@ -3,11 +3,11 @@
 //!
 //! Owns      Go's quoting, SI sizes and durations (CV-6, OF-3, OF-4).
 
-use cairn_syntax::is_hidden;
+use cairn_common::syntax::is_hidden;
 use std::fmt::Write as _;
 use yaml_rust2::Yaml;
 
-pub use cairn_syntax::{format_duration as duration, format_size as size};
+pub use cairn_common::syntax::{format_duration as duration, format_size as size};
 
 /// Go's `%q`. It escapes every character that a terminal may obey or a reader cannot see.
 pub fn quoted(bytes: &[u8]) -> String {

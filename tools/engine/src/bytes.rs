@@ -7,7 +7,7 @@
 //! Never     guesses an encoding: bytes are UTF-8 or they are not.
 
 pub use cairn_cli::numbers::{counted, grouped};
-pub use cairn_syntax::is_hidden;
+pub use cairn_common::syntax::is_hidden;
 
 use std::fmt::Write as _;
 

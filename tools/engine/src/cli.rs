@@ -81,7 +81,7 @@ pub struct BenchArgs {
 
 /// Parses a number of bytes above zero.
 fn bytes(text: &str) -> Result<u64, &'static str> {
-    let bytes = cairn_syntax::parse_size(text).filter(|bytes| *bytes > 0);
+    let bytes = cairn_common::syntax::parse_size(text).filter(|bytes| *bytes > 0);
     bytes.ok_or("expected a size above zero and below 2^64, such as 4096, 64K, 10MB or 1GiB")
 }
 

@@ -10,7 +10,7 @@
 use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
 
 use cairn_cli::table::{Align, TableLayout, WidthUnit};
-use cairn_syntax::escape_hidden_in_json;
+use cairn_common::syntax::escape_hidden_in_json;
 use serde::Serialize;
 
 use crate::outcome::{Failure, Outcome};

@@ -15,9 +15,9 @@ use cairn_backup::archive::point::RestorePoint;
 use cairn_backup::archive::reader::{BackupReader, ReadError};
 use cairn_backup::archive::rebuild::RebuiltPoint;
 use cairn_core::Version;
-use cairn_core::etcd::Release;
 use cairn_core::limits::Limit;
 use cairn_core::mirror::UsersStep;
+use cairn_etcd::Release;
 use cairn_mvcc::{HashDone, StoredChange};
 
 use crate::cli::{MemberArgs, RestoreArgs};

@@ -110,15 +110,19 @@ impl KubernetesArgs {
 }
 
 fn parse_size(text: &str) -> Result<u64> {
-    cairn_syntax::parse_size(text).ok_or(BenchError::NotASize)
+    cairn_common::syntax::parse_size(text).ok_or(BenchError::NotASize)
 }
 
 fn parse_period_or_zero(text: &str) -> Result<Duration> {
-    if cairn_syntax::parse_duration_ns(text) == Some(0) { Ok(Duration::ZERO) } else { parse_period(text) }
+    if cairn_common::syntax::parse_duration_ns(text) == Some(0) {
+        Ok(Duration::ZERO)
+    } else {
+        parse_period(text)
+    }
 }
 
 fn parse_period(text: &str) -> Result<Duration> {
-    let nanos = cairn_syntax::parse_duration_ns(text).ok_or(BenchError::NotADuration)?;
+    let nanos = cairn_common::syntax::parse_duration_ns(text).ok_or(BenchError::NotADuration)?;
     let period = u64::try_from(nanos).ok().map(Duration::from_nanos);
     let out_of_range = || BenchError::OutOfRange { min: "100ms".to_owned(), max: "24h".to_owned() };
     period.filter(|period| (PERIOD_MIN..=PERIOD_MAX).contains(period)).ok_or_else(out_of_range)

@@ -8,7 +8,7 @@
 
 use super::{AuditMark, MarkEvent};
 use crate::{AuditCoverage, AuditGap, AuditQuery, AuditedMember, text::counted};
-use cairn_syntax::escape_bytes;
+use cairn_common::syntax::escape_bytes;
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, HashMap},

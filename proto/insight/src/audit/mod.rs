@@ -179,7 +179,7 @@ impl<'a> AuditLine<'a> {
 
     /// Returns the line without its end. It has no character that a terminal obeys.
     pub fn to_json(&self) -> String {
-        cairn_syntax::escape_hidden_in_json(
+        cairn_common::syntax::escape_hidden_in_json(
             serde_json::to_string(self).expect("all fields are text or numbers"),
         )
     }

@@ -139,7 +139,7 @@ impl AuditSearch {
     pub fn finish(self) -> AuditResult {
         AuditResult {
             lines: self.lines.into_iter().map(|line| line.json).collect(),
-            since: cairn_syntax::escape_bytes(self.since.unwrap_or_default().as_bytes()),
+            since: cairn_common::syntax::escape_bytes(self.since.unwrap_or_default().as_bytes()),
             dropped_lines: self.dropped_lines,
             coverage: coverage::of_each_member(self.stretches, &self.query),
             ..AuditResult::default()

@@ -10,7 +10,7 @@ use crate::{
     ClusterFacts, LoadRow, MemberFacts,
     text::{counted, grouped, rounded, span},
 };
-use cairn_syntax::format_size;
+use cairn_common::syntax::format_size;
 
 /// A client floods if it has this share of the load, and passes one of the three limits below.
 const FLOOD_PERCENT_MIN: u32 = 50;

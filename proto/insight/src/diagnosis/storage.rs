@@ -10,7 +10,7 @@ use crate::{
     BackupFacts, ClusterFacts, FullPrefix, MemberFacts,
     text::{ago, counted, grouped, percent, setting_value, shell_word, span},
 };
-use cairn_syntax::format_size;
+use cairn_common::syntax::format_size;
 
 /// A disk is nearly full with less than this share free, unless the store could grow to its quota twice.
 const DISK_FREE_PERCENT_MIN: u64 = 5;

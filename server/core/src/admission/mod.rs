@@ -22,7 +22,7 @@ mod window;
 
 pub use fair::{ClientId, FairQueue, Ticket};
 
-use cairn_bucket::TokenBucket;
+use cairn_common::bucket::TokenBucket;
 use std::{collections::BTreeMap, time::Duration};
 use window::{AdmissionSample, BacklogWindow};
 

@@ -9,7 +9,7 @@
 pub mod cell;
 pub mod entry;
 pub mod rate;
-pub(crate) mod records;
+pub mod records;
 pub(crate) mod texts;
 
 use crate::RpcError;
@@ -103,7 +103,7 @@ pub struct Limit {
 }
 
 impl Limit {
-    pub(crate) fn check(&self) -> Result<(), RpcError> {
+    pub fn check(&self) -> Result<(), RpcError> {
         if !self.subject.is_valid() {
             return Err(BAD_SUBJECT);
         }

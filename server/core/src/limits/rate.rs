@@ -8,7 +8,7 @@
 //! Never     waits or reads a clock: the caller does both.
 
 use super::{Limit, LimitStatus};
-use cairn_bucket::TokenBucket;
+use cairn_common::bucket::TokenBucket;
 use parking_lot::{Mutex, MutexGuard};
 use std::{sync::Arc, time::Duration};
 

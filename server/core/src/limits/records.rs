@@ -13,14 +13,14 @@ use prost::Message;
 
 /// The key of the mark, in the tree of users. Older builds ignore unknown single values, and would apply writes that a
 /// limit refuses. But they refuse a store with an unknown key in that tree, and print the key.
-pub(crate) const MARK: &[u8] =
+pub const MARK: &[u8] =
     b"this store has limits: use a newer Cairn, or first remove them with `cairnctl limit remove`";
 
 const KEY_PREFIX: &[u8] = b"limit/";
 
 /// A limit, and for a prefix its meter.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct LimitRecord {
+pub struct LimitRecord {
     #[prost(message, required, tag = "1")]
     pub limit: Limit,
     #[prost(int64, tag = "2")]
@@ -45,13 +45,13 @@ impl LimitRecord {
     }
 }
 
-pub(crate) fn key_of(subject: &Subject) -> Vec<u8> {
+pub fn key_of(subject: &Subject) -> Vec<u8> {
     let kind: &[u8] = if subject.is_prefix() { b"prefix/" } else { b"user/" };
     [KEY_PREFIX, kind, &subject.name].concat()
 }
 
 /// Returns the records among the pairs of the tree of single values, in the order of their keys.
-pub(crate) fn among(pairs: &[(Bytes, Bytes)]) -> Result<Vec<LimitRecord>, prost::DecodeError> {
+pub fn among(pairs: &[(Bytes, Bytes)]) -> Result<Vec<LimitRecord>, prost::DecodeError> {
     let ours = pairs.iter().filter(|(key, _)| key.starts_with(KEY_PREFIX));
     ours.map(|(_, value)| LimitRecord::decode(&value[..])).collect()
 }

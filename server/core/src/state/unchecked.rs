@@ -16,12 +16,12 @@ use cairn_proto::authpb::Role;
 use std::mem;
 
 impl State {
-    pub(crate) fn auth(&self) -> &Auth {
+    pub fn auth(&self) -> &Auth {
         &self.auth
     }
 
     /// Applies a transaction as if authentication and all alarms were off.
-    pub(crate) fn apply_txn_unchecked<A>(
+    pub fn apply_txn_unchecked<A>(
         &mut self,
         txn: CommittedEntry<ProposalContext<A>>,
         outcome: &mut BatchOutcome<A>,
@@ -35,7 +35,7 @@ impl State {
     }
 
     /// Replaces a role as the next entry, whatever the ranges of its permissions are.
-    pub(crate) fn put_role_unchecked(&mut self, role: &Role, term: Term) -> Result<(), FatalError> {
+    pub fn put_role_unchecked(&mut self, role: &Role, term: Term) -> Result<(), FatalError> {
         let mut batch = self.store.batch()?;
         let switch = records::state_record(self.auth.enabled(), self.auth.revision() + 1);
         for record in [records::role_record(role), switch] {

@@ -10,6 +10,7 @@ mod auth;
 #[path = "../../../../tests/src/hostile/describe.rs"]
 #[allow(dead_code)] // what the tests of the daemon ask of it is more
 mod describe;
+#[path = "../../../etcd/tests/files/etcd_log.rs"]
 mod etcd_log;
 #[path = "../../../../engine/tests/fuzz/harness.rs"]
 mod harness;

@@ -11,11 +11,11 @@ use bytes::Bytes;
 use cairn_core::{
     Command, Version,
     auth::command::AuthCommand,
-    etcd::{DatabaseImage, EtcdDatabase, log::LogReader, replay},
     mirror::{LeapStep, LeasesStep, MirrorChange, MirrorStep, RepeatStep, StepRequest, UsersStep},
     replica::log::EntryKind,
 };
 use cairn_engine::{Db, fuzz::Target};
+use cairn_etcd::{DatabaseImage, EtcdDatabase, log::LogReader, replay};
 use cairn_mvcc::InspectedStore;
 use cairn_proto::{etcdserverpb as pb, mvccpb::KeyValue};
 use prost::Message;

@@ -30,7 +30,7 @@ pub use subscriber::json;
 pub use text::{key, sent};
 pub use throttle::LogThrottle;
 
-use cairn_syntax::UnknownName;
+use cairn_common::syntax::UnknownName;
 use parking_lot::Mutex;
 use queue::LineQueue;
 use sampler::{LogSampler, SamplingDecision};

@@ -7,7 +7,7 @@
 //! Never     records a span.
 
 use super::{Field, Log, LogLevel, Value};
-use cairn_syntax::JsonField;
+use cairn_common::syntax::JsonField;
 use parking_lot::RwLock;
 use std::{
     error::Error,

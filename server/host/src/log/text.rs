@@ -38,7 +38,7 @@ fn cut(text: &str, bytes_max: usize) -> Cow<'_, str> {
 
 /// Returns true for a hidden character other than `\n` and tab, which end a line and separate its parts.
 fn is_hidden(c: char) -> bool {
-    cairn_syntax::is_hidden(c) && !matches!(c, '\n' | '\t')
+    cairn_common::syntax::is_hidden(c) && !matches!(c, '\n' | '\t')
 }
 
 /// Escapes each hidden character of a finished line as in JSON.

@@ -8,9 +8,9 @@
 //! Holds     each protection is logged once, however often it is reported.
 //! Never     adapts to a refusal: the code that meets it does.
 
+use cairn_common::syntax::escape_bytes;
 use cairn_engine::io::Fallback;
 use cairn_insight::MissingProtection;
-use cairn_syntax::escape_bytes;
 use parking_lot::{Mutex, MutexGuard};
 use std::{
     collections::{BTreeMap, BTreeSet},

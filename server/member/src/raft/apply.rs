@@ -20,6 +20,7 @@ use crate::{
     storage::upkeep::backlog::{OverlayBacklog, headroom, wait_for_overlay},
     types::{stages::RequestStage, wall_s},
 };
+use cairn_common::syntax::format_duration;
 use cairn_core::{
     AutoCompaction, Command, LogIndex, MemberId, RpcError,
     admission::{PACE_INTERVAL_MS, Permit},
@@ -40,7 +41,6 @@ use cairn_scheduler::{
     inline::run_woken,
     stage::{NextTurn, Runner, Stage},
 };
-use cairn_syntax::format_duration;
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::{Arc, atomic::Ordering},

@@ -12,8 +12,9 @@ use super::{
     leader_clock::RECENT,
 };
 use crate::{scheduling::pacing::spawn_background, state::shared::SharedState};
-use cairn_core::{RpcError, etcd::SaveError, mirror::HALF_COPIED};
+use cairn_core::{RpcError, mirror::HALF_COPIED};
 use cairn_engine::io::uncached;
+use cairn_etcd::SaveError;
 use cairn_insight::{BaseResponse, ChangeBatch, EventKind, StateUpdate};
 use cairn_mvcc::InspectedStore;
 use cairn_proto::errors;

@@ -15,15 +15,9 @@ use crate::{
 };
 use aws_lc_rs::digest::{Context, SHA256};
 use bytes::Bytes;
-use cairn_bbolt::WriteError;
-use cairn_core::{
-    RpcError, Version,
-    etcd::{DatabaseImage, SaveError, StateCapture},
-    mirror::HALF_COPIED,
-    quota::exceeded_quota,
-    state::ClusterView,
-};
+use cairn_core::{RpcError, Version, mirror::HALF_COPIED, quota::exceeded_quota, state::ClusterView};
 use cairn_engine::io::uncached;
+use cairn_etcd::{DatabaseImage, SaveError, StateCapture, bbolt::WriteError};
 use cairn_insight::EventKind;
 use cairn_proto::{errors, etcdserverpb::SnapshotResponse};
 use parking_lot::Mutex;

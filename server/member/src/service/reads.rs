@@ -21,8 +21,9 @@ use crate::{
         stages::{self, RequestStage},
     },
 };
-use cairn_core::{RpcError, admission::ClientId, convert, etcd::SaveError, repair, state::FatalError};
+use cairn_core::{RpcError, admission::ClientId, convert, repair, state::FatalError};
 use cairn_engine::{Error as EngineError, io, rechecking};
+use cairn_etcd::SaveError;
 use cairn_host::run_blocking;
 use cairn_mvcc::{
     HashDone, Op, OpDone, OpError, Pairs, RangeEnd, RangeOp, RangeParts, Reader, SortTarget, TxnDone, TxnOp,

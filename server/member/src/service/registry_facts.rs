@@ -59,7 +59,7 @@ pub(super) fn add_to_member(shared: &SharedState, facts: &mut MemberFacts) {
 }
 
 fn escaped(value: &str) -> String {
-    cairn_syntax::escape_bytes(value.as_bytes())
+    cairn_common::syntax::escape_bytes(value.as_bytes())
 }
 
 pub(crate) fn authority_facts(shared: &SharedState, registry: &Registry) -> Option<AuthorityFacts> {

@@ -6,6 +6,7 @@
 //! Never     decides when: the core reports the events, and the state's stage brings them here.
 
 use super::shared::SharedState;
+use cairn_common::syntax::format_duration;
 use cairn_core::{
     MemberId,
     ids::is_drawn_by,
@@ -15,7 +16,6 @@ use cairn_core::{
 };
 use cairn_insight::EventKind;
 use cairn_proto::{etcdserverpb::AlarmType, membershippb::Member as Record};
-use cairn_syntax::format_duration;
 use std::time::Duration;
 use tracing::{info, warn};
 

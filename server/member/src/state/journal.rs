@@ -6,10 +6,10 @@
 //!           2. what a start replays from the WAL is no recent event.
 //! Never     survives a restart: the log output has everything.
 
+use cairn_common::syntax::escape_bytes;
 use cairn_core::state::EndedLease;
 use cairn_insight::{ClusterEvent, EventKind};
 use cairn_mvcc::{Event, RevisionEvents};
-use cairn_syntax::escape_bytes;
 use parking_lot::Mutex;
 use std::{
     collections::VecDeque,

@@ -5,7 +5,7 @@
 //! Holds     hidden characters are escaped.
 //! Never     changes a stored key.
 
-use cairn_syntax::escape_bytes;
+use cairn_common::syntax::escape_bytes;
 
 /// Facts have this much of a key or a name.
 const NAME_BYTES_MAX: usize = 128;

@@ -11,7 +11,7 @@
 //! Never     looks at a password, or knows whether a user exists.
 
 use super::auth::FAILURES_BURST;
-use cairn_bucket::TokenBucket;
+use cairn_common::bucket::TokenBucket;
 use cairn_core::{RETRY_ELSEWHERE, RpcError};
 use cairn_host::net::transport::buckets::address;
 use parking_lot::Mutex;

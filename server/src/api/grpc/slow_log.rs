@@ -8,10 +8,10 @@
 
 use super::{GrpcCall, status::RpcStatus};
 use bytes::Bytes;
+use cairn_common::syntax::format_duration;
 use cairn_host::log;
 use cairn_member::stages::{RequestStage, StageTimes};
 use cairn_proto::{errors, etcdserverpb as pb, policy::Wait};
-use cairn_syntax::format_duration;
 use std::time::SystemTime;
 use tracing::{Level, event};
 

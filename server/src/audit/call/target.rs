@@ -88,5 +88,5 @@ fn describe_settings(request: &SettingsRequest) -> String {
 }
 
 fn text(bytes: &[u8]) -> String {
-    cairn_syntax::escape_bytes(&bytes[..bytes.len().min(KEY_BYTES_MAX)])
+    cairn_common::syntax::escape_bytes(&bytes[..bytes.len().min(KEY_BYTES_MAX)])
 }

@@ -14,6 +14,7 @@
 use super::revoked::RevocationList;
 use crate::config::encoding;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use cairn_common::syntax::UnknownName;
 use cairn_host::security::{
     pki::params::{self, unusable},
     tls::{
@@ -21,7 +22,6 @@ use cairn_host::security::{
         self_signed::put,
     },
 };
-use cairn_syntax::UnknownName;
 use cairn_tls::{
     explain_unusable_private_key,
     x509::{self, CertificateInfo, DAY_S, KeyPurposes},

@@ -11,8 +11,8 @@ mod revoked;
 mod secrets;
 
 use authority::{CertificateAuthority, CertificatePurpose, StoredCertificate, paths};
+use cairn_common::syntax::parse_list;
 use cairn_host::security::tls::load::TlsError;
-use cairn_syntax::parse_list;
 use rustls::pki_types::ServerName;
 use secrets::{ReleaseSecrets, SecretsError};
 use serde_json::json;

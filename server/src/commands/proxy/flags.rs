@@ -6,7 +6,7 @@
 //! Never     reads a file.
 
 use crate::config::CONCURRENT_STREAMS_DEFAULT;
-use cairn_syntax::{TimeUnits, parse_size, parse_time_ns};
+use cairn_common::syntax::{TimeUnits, parse_size, parse_time_ns};
 use clap::{
     Arg, ArgAction, Args, CommandFactory as _, FromArgMatches as _, Parser, ValueEnum,
     builder::BoolishValueParser,

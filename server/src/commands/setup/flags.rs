@@ -4,7 +4,7 @@
 //! Owns      their flags and help texts.
 //! Never     parses a token, because an error would print it.
 
-use cairn_syntax::{TimeUnits, parse_time_ns};
+use cairn_common::syntax::{TimeUnits, parse_time_ns};
 use clap::{Args, Parser, value_parser};
 use rustls::pki_types::ServerName;
 use std::{path::PathBuf, time::Duration};

@@ -15,7 +15,8 @@ use crate::enrollment::former_members::{
     FORMER_MEMBERS_FILE, FormerMember, FormerMembers, recorded_peer_urls,
 };
 use cairn_client::race;
-use cairn_core::{etcd::EtcdDatabase, registry::Registry, state::members::peer_urls_of};
+use cairn_core::{registry::Registry, state::members::peer_urls_of};
+use cairn_etcd::EtcdDatabase;
 use cairn_host::{net::urls::PeerUrl, security::pki::PkiDir};
 use cairn_member::{offline, peer::client::members::fetch_members};
 use cairn_proto::membershippb::Member;

@@ -6,8 +6,8 @@
 //! Never     replaces a value that an operator has chosen.
 
 use super::{cluster::ClusterClient, config_file::ConfigFile, error::SetupError, machine::Machine};
+use cairn_common::syntax::format_size;
 use cairn_member::{ClusterOrigin, ClusterSetting};
-use cairn_syntax::format_size;
 use std::collections::BTreeMap;
 
 /// The package's config file has this too.

@@ -5,9 +5,9 @@
 //! Holds     no label names a client, so their number is fixed.
 //! Never     counts anything itself.
 
+use cairn_common::syntax::MetricsText;
 use cairn_host::memory::{MemoryBudget, MemoryPool, PoolStats};
 use cairn_member::AdmissionMetrics;
-use cairn_syntax::MetricsText;
 
 type PoolFamily = (&'static str, &'static str, &'static str, fn(&PoolStats) -> u64);
 

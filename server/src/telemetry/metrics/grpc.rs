@@ -6,8 +6,8 @@
 //! Never     grows with what clients send, except for a bounded number of short client versions.
 
 use super::{Counter, Histogram};
+use cairn_common::syntax::MetricsText;
 use cairn_proto::methods::{self, Method, MethodKind};
-use cairn_syntax::MetricsText;
 use parking_lot::RwLock;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

@@ -5,8 +5,8 @@
 //! Holds     only users and prefixes with a limit are labels, so a cluster without limits shows none of these.
 //! Never     counts.
 
+use cairn_common::syntax::MetricsText;
 use cairn_core::limits::LimitStatus;
-use cairn_syntax::MetricsText;
 
 /// The second label of a sample, if it has one, and its value for one limit.
 type Sample = (&'static [(&'static str, &'static str)], fn(&LimitStatus) -> f64);

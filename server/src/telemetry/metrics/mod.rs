@@ -28,8 +28,8 @@ pub use values::{Counter, Gauge, Histogram, OutcomeHistograms};
 pub use grpc::CODES;
 
 use crate::{ETCD_VERSION, config::DaemonOptions, telemetry::health::CHECKS};
+use cairn_common::syntax::MetricsText;
 use cairn_member::{AtStart, CommandKind, MemberStatus, RequestKind, settings::flags::GATES};
-use cairn_syntax::MetricsText;
 use std::{
     collections::BTreeSet,
     io,

@@ -5,8 +5,8 @@
 //! Holds     a single member shows no families with a label for each peer.
 //! Never     counts.
 
+use cairn_common::syntax::MetricsText;
 use cairn_member::{MemberStatus, PeerStats};
-use cairn_syntax::MetricsText;
 
 /// Name, type, label and help of a family, and its value for one peer.
 type Family = (&'static str, &'static str, &'static str, &'static str, Value);

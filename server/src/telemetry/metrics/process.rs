@@ -5,7 +5,7 @@
 //! Holds     a value that cannot be read is left out, and never shown as 0.
 //! Never     fails.
 
-use cairn_syntax::MetricsText;
+use cairn_common::syntax::MetricsText;
 use procfs::{ProcResult, process::Process};
 use rustix::process::{Resource, getrlimit};
 use std::fs;

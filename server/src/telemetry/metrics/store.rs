@@ -4,9 +4,9 @@
 //! Owns      the families `cairn_store_*`.
 //! Never     reads the engine: the member's status has its statistics.
 
+use cairn_common::syntax::MetricsText;
 use cairn_engine::LockKind;
 use cairn_member::MemberStatus;
-use cairn_syntax::MetricsText;
 
 pub fn render(text: &mut MetricsText, status: &MemberStatus) {
     let stats = &status.store;

@@ -6,11 +6,11 @@
 //! Never     reads a clock.
 
 use super::{Counter, Gauge, Histogram};
+use cairn_common::syntax::MetricsText;
 use cairn_member::{
     MemberStatus, PeerTime,
     stages::{RequestStage, StageTimes},
 };
-use cairn_syntax::MetricsText;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 

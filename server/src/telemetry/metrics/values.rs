@@ -3,7 +3,7 @@
 //!
 //! Never     knows the name of a metric.
 
-use cairn_syntax::{HistogramValues, MetricsText};
+use cairn_common::syntax::{HistogramValues, MetricsText};
 use std::{
     future::Future,
     sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed},

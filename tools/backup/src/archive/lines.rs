@@ -29,7 +29,7 @@ pub async fn cluster_name(
     let end = ObjectName(line, ObjectId::End(base, parts));
     let Some(bytes) = storage.get(end).await? else { return Ok(None) };
     let name = object::check(end, &bytes).map(|(header, _)| header.cluster_name).unwrap_or_default();
-    Ok((!name.is_empty()).then(|| cairn_syntax::escape_bytes(name.as_bytes())))
+    Ok((!name.is_empty()).then(|| cairn_common::syntax::escape_bytes(name.as_bytes())))
 }
 
 /// Keeps the timelines that the options match.

@@ -11,12 +11,13 @@ use crate::{
     progress::{Progress, ProgressUnit},
 };
 use bytes::Bytes;
-use cairn_core::{etcd::EtcdDatabase, mirror::MirrorChange, replay::replay};
+use cairn_core::{mirror::MirrorChange, replay::replay};
 use cairn_engine::{
     inspect::Store,
     io::{StdVfs, Vfs},
     snapshot::{BackupFiles, read_head},
 };
+use cairn_etcd::EtcdDatabase;
 use cairn_mvcc::{InspectedStore, SCHEMA, StoredChange};
 use cairn_proto::mvccpb::KeyValue;
 use std::{collections::BTreeMap, fs::File, ops::RangeInclusive, path::Path, sync::Arc};

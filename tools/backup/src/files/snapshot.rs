@@ -12,7 +12,7 @@ use std::io::{self, BufReader, Read, Write as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
-use cairn_bbolt::{Database, ReadError};
+use cairn_etcd::bbolt::{Database, ReadError};
 use cairn_takeover::{OutdatedDatabase, check_database_is_current};
 use flate2::bufread::MultiGzDecoder;
 use sha2::{Digest as _, Sha256};

@@ -258,7 +258,7 @@ impl Bucket {
         } else {
             ""
         };
-        io::Error::other(cairn_syntax::escape_bytes(gist.as_bytes()) + advice)
+        io::Error::other(cairn_common::syntax::escape_bytes(gist.as_bytes()) + advice)
     }
 }
 

@@ -209,6 +209,6 @@ fn remove_file(path: &Path) -> io::Result<()> {
 fn at(path: impl ToString, error: &io::Error) -> io::Error {
     io::Error::new(
         error.kind(),
-        format!("{}: {error}", cairn_syntax::escape_bytes(path.to_string().as_bytes())),
+        format!("{}: {error}", cairn_common::syntax::escape_bytes(path.to_string().as_bytes())),
     )
 }

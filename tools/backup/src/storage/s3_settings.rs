@@ -82,7 +82,7 @@ fn settings_among(variables: impl Iterator<Item = (String, String)>) -> Settings
 }
 
 fn quoted(bytes: &[u8]) -> String {
-    format!("\"{}\"", cairn_syntax::escape_bytes(bytes))
+    format!("\"{}\"", cairn_common::syntax::escape_bytes(bytes))
 }
 
 fn first_of<'s>(settings: &'s Settings, names: &[&'static str]) -> Option<(&'static str, &'s str)> {

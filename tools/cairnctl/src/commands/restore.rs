@@ -13,9 +13,8 @@ use crate::{
     program::stands_in,
     report::{EventReporter, JSON},
 };
-use cairn_bbolt::Database;
-use cairn_core::etcd::Release;
 use cairn_engine_tool::{cli, tasks};
+use cairn_etcd::{Release, bbolt::Database};
 use std::{fs::File, num::NonZeroU64, path::PathBuf};
 
 pub(super) const NEW_MEMBER: &[FlagSpec] = &[

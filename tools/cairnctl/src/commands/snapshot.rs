@@ -17,8 +17,9 @@ use crate::{
     table,
     text::size as si_size,
 };
-use cairn_core::{Version, etcd::OLDEST, quota::exceeded_quota};
+use cairn_core::{Version, quota::exceeded_quota};
 use cairn_engine_tool::tasks::SnapshotFile;
+use cairn_etcd::OLDEST;
 use cairn_proto::etcdserverpb::StatusRequest;
 use std::{
     fs::File,

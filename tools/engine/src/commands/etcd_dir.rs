@@ -16,8 +16,8 @@ use std::fs::{File, TryLockError};
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
-use cairn_core::etcd::Release;
-use cairn_core::etcd::log::{LogError, LogReader, LogTail};
+use cairn_etcd::Release;
+use cairn_etcd::log::{LogError, LogReader, LogTail};
 use cairn_takeover::{TakeoverError, check_database_is_current, list_segments, members_at};
 use serde::Serialize;
 

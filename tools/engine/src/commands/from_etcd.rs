@@ -11,10 +11,10 @@ use std::path::Path;
 
 use cairn_backup::files::SnapshotFile;
 use cairn_backup::load;
-use cairn_core::etcd::{
+use cairn_engine::Db;
+use cairn_etcd::{
     EtcdDatabase, LoadError, LoadSummary, LogReplayer, Release, ReplayError, ReplaySummary, log::EtcdEntry,
 };
-use cairn_engine::Db;
 use cairn_mvcc::SCHEMA;
 use serde::Serialize;
 

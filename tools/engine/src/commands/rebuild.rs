@@ -14,10 +14,10 @@ use cairn_backup::archive::reader::{BackupReader, ReadError};
 use cairn_backup::archive::rebuild::{RebuiltPoint, rebuild};
 use cairn_backup::load::StoreLoader;
 use cairn_core::Version;
-use cairn_core::etcd::DatabaseImage;
 use cairn_core::limits::Limit;
 use cairn_core::mirror::UsersStep;
 use cairn_engine::{Db, InstallId};
+use cairn_etcd::DatabaseImage;
 use cairn_mvcc::{HashDone, InspectedStore, SCHEMA, StoredChange};
 
 use super::founding::{ClusterPlan, NewCluster, found_on_loaded};

@@ -9,11 +9,11 @@ use std::path::Path;
 
 use cairn_backup::files::SnapshotFile;
 use cairn_backup::load;
-use cairn_core::etcd::EtcdDatabase;
 use cairn_core::replay::replay;
 use cairn_engine::inspect::Store;
 use cairn_engine::io::{Budget, Progress};
 use cairn_engine::{Db, Options, RecodingGoal};
+use cairn_etcd::EtcdDatabase;
 use cairn_mvcc::{HashDone, OpError, SCHEMA, is_mostly_key};
 
 use super::follow::log_behind;

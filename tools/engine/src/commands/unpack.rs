@@ -10,9 +10,9 @@ use std::sync::Arc;
 
 use cairn_backup::files::{FileFormat, SnapshotFile};
 use cairn_backup::load;
-use cairn_core::etcd::EtcdDatabase;
 use cairn_engine::Db;
 use cairn_engine::wal::{LogBase, Wal};
+use cairn_etcd::EtcdDatabase;
 use cairn_mvcc::SCHEMA;
 
 use super::from_etcd::refused;

@@ -5,7 +5,7 @@
 //! Holds     the number of addresses is bounded.
 //! Never     reads a clock, or waits.
 
-use cairn_bucket::TokenBucket;
+use cairn_common::bucket::TokenBucket;
 use parking_lot::Mutex;
 use std::{collections::HashMap, time::Duration};
 use tokio::time::Instant;

@@ -7,8 +7,8 @@
 //!           action.
 //! Never     carries out a term.
 
+use cairn_common::syntax::parse_duration_ns;
 use cairn_engine::failpoints::{FailAction, FailTerm};
-use cairn_syntax::parse_duration_ns;
 use std::time::Duration;
 
 /// What is wrong with a term.

@@ -21,7 +21,7 @@ use aws_lc_rs::{
         RsaSignatureEncoding, VerificationAlgorithm,
     },
 };
-use cairn_syntax::UnknownName;
+use cairn_common::syntax::UnknownName;
 use rustls::pki_types::pem::{PemObject, SectionKind};
 use std::{
     fs, io,

@@ -5,7 +5,7 @@
 //! Holds     only suites with forward secrecy and authenticated encryption can be chosen (S10).
 //! Never     reads a file.
 
-use cairn_syntax::UnknownName;
+use cairn_common::syntax::UnknownName;
 use rustls::{CipherSuite, SupportedProtocolVersion, version};
 use std::{path::PathBuf, str::FromStr};
 

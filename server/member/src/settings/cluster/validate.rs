@@ -10,7 +10,7 @@ use super::{
     origin::ClusterOrigin,
 };
 use crate::settings::flags::retention::{parse_retention, retention_text};
-use cairn_syntax::{parse_int, parse_list, parse_size};
+use cairn_common::syntax::{parse_int, parse_list, parse_size};
 use rustls::pki_types::ServerName;
 use std::ops::RangeInclusive;
 

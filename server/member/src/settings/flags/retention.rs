@@ -5,8 +5,8 @@
 //! Never     compacts.
 
 use super::value::FromText;
+use cairn_common::syntax::{TimeUnits, format_duration, parse_int, parse_time_ns};
 use cairn_core::AutoCompaction;
-use cairn_syntax::{TimeUnits, format_duration, parse_int, parse_time_ns};
 use std::time::Duration;
 
 /// A plain number counts hours, as in the flag.

@@ -5,7 +5,7 @@
 //! Never     knows what a value means.
 
 use super::row::Flag;
-use cairn_syntax::{parse_bool, parse_duration_ns, parse_int, parse_list, parse_uint};
+use cairn_common::syntax::{parse_bool, parse_duration_ns, parse_int, parse_list, parse_uint};
 use std::{path::PathBuf, time::Duration};
 
 /// A well-formed value does not fit the type of its field. A negative duration is an example.

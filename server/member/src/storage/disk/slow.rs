@@ -5,11 +5,11 @@
 //! Holds     a call that takes longer than a second leaves one line, with etcd's message if it is a sync (WA-7).
 //! Never     changes what a call does or returns.
 
+use cairn_common::syntax::format_duration;
 use cairn_engine::{
     io::{DiskSpace, FileLock, MapView, OpenHow, VFile, Vfs},
     wal::is_spare,
 };
-use cairn_syntax::format_duration;
 use std::{
     fmt,
     io::{self, IoSlice},

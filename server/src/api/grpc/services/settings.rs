@@ -7,10 +7,10 @@
 
 use super::{ServiceResult, authorize, service::service};
 use crate::api::grpc::status::RpcStatus;
+use cairn_common::syntax::{format_size, nearest};
 use cairn_core::registry::{RegistryChange, SettingsChange};
 use cairn_insight::{SettingsRequest, SettingsResponse, settings_server};
 use cairn_member::{ClusterSetting, Member, ValueError};
-use cairn_syntax::{format_size, nearest};
 use tonic::{Request, Response, Status};
 use tracing::info;
 

@@ -7,13 +7,13 @@
 
 use super::{PageFrame, PageRequest, PageResult, RenderMemory, data_page, plot::Plot, redirect};
 use askama::Template;
+use cairn_common::syntax::format_size;
 use cairn_insight::{
     ClusterFacts, FactsRequest, Load, LoadRow, MemberFacts, Sample, StoreFacts,
     diagnosis::Diagnosis,
     text::{self, percent},
 };
 use cairn_proto::policy::Rpc;
-use cairn_syntax::format_size;
 use tonic::{Code, Status};
 
 #[derive(Template)]

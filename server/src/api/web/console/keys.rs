@@ -9,11 +9,11 @@ use super::{PageFrame, PageRequest, PageResult, RenderMemory, data_page, query::
 use crate::api::web::local_call::internal;
 use askama::Template;
 use bytes::Bytes;
+use cairn_common::syntax::{escape_bytes, format_size};
 use cairn_insight::{
     KeyChange, RevisionsRequest, RevisionsResponse, UsageNode, UsageRequest, UsageResponse, text::grouped,
 };
 use cairn_proto::{errors, etcdserverpb as pb, mvccpb::KeyValue, policy::Rpc};
-use cairn_syntax::{escape_bytes, format_size};
 use tonic::Status;
 
 /// `--console-masked-prefixes` adds to this prefix, and cannot remove it.

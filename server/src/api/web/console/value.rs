@@ -8,7 +8,7 @@
 
 use super::kubernetes::{KubernetesObject, PROTOBUF_MAGIC};
 use bytes::Bytes;
-use cairn_syntax::{escape_bytes, is_hidden};
+use cairn_common::syntax::{escape_bytes, is_hidden};
 use similar::{Algorithm, ChangeTag, capture_diff_slices_deadline, group_diff_ops};
 use std::time::{Duration, Instant};
 

@@ -9,8 +9,8 @@ use crate::{
     failure::{Failure, Outcome},
     text::size,
 };
-use cairn_core::etcd::EtcdDatabase;
 use cairn_engine_tool::progress::{Progress, ProgressUnit};
+use cairn_etcd::EtcdDatabase;
 use std::{collections::HashMap, fs::File};
 
 /// A store is far smaller if the earlier one had more than this many times its keys or bytes.

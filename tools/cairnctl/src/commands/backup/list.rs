@@ -86,7 +86,7 @@ fn saved_second(snapshot: &BackupFile) -> i64 {
 fn snapshot_table(snapshots: &[BackupFile]) -> String {
     let entry = |snapshot: &BackupFile| {
         let held = if snapshot.held { ", held because later ones lost data" } else { "" };
-        let name = cairn_syntax::escape_bytes(snapshot.name.as_bytes());
+        let name = cairn_common::syntax::escape_bytes(snapshot.name.as_bytes());
         format!("{name}\n  saved {}, {}{held}\n", short_time(saved_second(snapshot)), size(snapshot.bytes))
     };
     snapshots.iter().rev().map(entry).collect()

@@ -7,8 +7,8 @@
 
 use crate::failure::{Failure, Outcome};
 use cairn_backup::files::folder::BackupFile;
+use cairn_common::syntax::MetricsText;
 use cairn_engine::io::{FileAccess, ReplaceOptions, TempName, replace_file};
-use cairn_syntax::MetricsText;
 use hyper::{Response, StatusCode, header::CONTENT_TYPE, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
 use std::{

@@ -233,7 +233,7 @@ impl Rotation {
         }
         if authority.admits_unrecorded && !authority.is_aborting {
             let users = self.client.soon(self.client.auth().user_list(AuthUserListRequest {})).await?.users;
-            let users = users.iter().map(|user| cairn_syntax::escape_bytes(user.as_bytes()));
+            let users = users.iter().map(|user| cairn_common::syntax::escape_bytes(user.as_bytes()));
             for user in users.filter(|user| !keys.iter().any(|key| key.name == *user)) {
                 clients.push(OldClient {
                     user,

@@ -114,7 +114,7 @@ fn bounded_flag(call: &Invocation, name: &str, max: u32) -> Outcome<u32> {
 }
 
 pub(super) fn print_json(value: &impl Serialize) -> Outcome {
-    print::line(cairn_syntax::escape_hidden_in_json(
+    print::line(cairn_common::syntax::escape_hidden_in_json(
         serde_json::to_string(value).expect("the keys of maps are texts"),
     ))
 }

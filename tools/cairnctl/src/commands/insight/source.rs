@@ -12,12 +12,12 @@ use crate::{
     flags::FlagValues,
 };
 use cairn_client::{Endpoint, race::HEAD_START};
+use cairn_common::syntax::escape_bytes;
 use cairn_insight::{
     Alarm, ClusterFacts, FactsRequest, MemberFacts, Presence, Role, StoreFacts, TakeoverPhase,
     diagnosis::{Diagnosis, Finding, Severity},
 };
 use cairn_proto::{errors, etcdserverpb as pb};
-use cairn_syntax::escape_bytes;
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use serde::Serialize;
 use std::{cell::OnceCell, collections::BTreeSet, time::Duration};

@@ -18,10 +18,8 @@ use crate::{
     report::EventReporter,
 };
 use bytes::Bytes;
-use cairn_core::{
-    etcd::EtcdDatabase,
-    mirror::{LeapStep, MirrorChange, MirrorStep, RepeatStep, UsersStep},
-};
+use cairn_core::mirror::{LeapStep, MirrorChange, MirrorStep, RepeatStep, UsersStep};
+use cairn_etcd::EtcdDatabase;
 use cairn_proto::etcdserverpb::RangeRequest;
 use prost::Message as _;
 use std::{collections::BTreeSet, fs::File, mem::take, path::Path};

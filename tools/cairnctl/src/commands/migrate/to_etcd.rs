@@ -21,18 +21,15 @@ use crate::{
     report::EventReporter,
     table,
 };
-use cairn_core::{
-    etcd::{EtcdDatabase, RestartFiles, log::sequence_of},
-    quota::exceeded_quota,
-    state::members::Members,
-};
+use cairn_common::syntax::format_size;
+use cairn_core::{quota::exceeded_quota, state::members::Members};
 use cairn_engine_tool::{
     new_file::PRIVATE_MODE,
     progress::{Progress, ProgressUnit},
 };
+use cairn_etcd::{EtcdDatabase, RestartFiles, log::sequence_of};
 use cairn_insight::{ClusterFacts, TakeoverPhase};
 use cairn_proto::{etcdserverpb::StatusRequest, membershippb::Member};
-use cairn_syntax::format_size;
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},
     io::{self, BufWriter, Write as _},

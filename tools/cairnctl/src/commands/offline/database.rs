@@ -9,10 +9,10 @@ use crate::{
     failure::{Failure, Outcome},
     image::PartialFile,
 };
-use cairn_bbolt::{Database, Layout, PairSink};
-use cairn_core::{
-    Version,
-    etcd::{ConvertError, EtcdDatabase},
+use cairn_core::Version;
+use cairn_etcd::{
+    ConvertError, EtcdDatabase,
+    bbolt::{Database, Layout, PairSink},
 };
 use std::{
     fs::File,

@@ -25,13 +25,13 @@ use crate::{
     types::observer::PeerTime,
 };
 use bytes::Bytes;
+use cairn_common::syntax::format_size;
 use cairn_core::{LogIndex, MemberId, boot::draw, replica::Input};
 use cairn_engine::{
     page::PAGE_BYTES,
     snapshot::{Snapshot, StreamPosition},
 };
 use cairn_insight::EventKind;
-use cairn_syntax::format_size;
 use hyper::body::Incoming;
 use std::{
     sync::{

@@ -13,6 +13,7 @@ use crate::{
     moment, print, raw,
 };
 use cairn_backup::moment::Moment;
+use cairn_common::syntax::escape_bytes;
 use cairn_engine_tool::progress::{Progress, ProgressUnit};
 use cairn_insight::{
     AuditQuery, AuditResult,
@@ -20,7 +21,6 @@ use cairn_insight::{
     text::counted,
 };
 use cairn_proto::keys::end_of_prefix;
-use cairn_syntax::escape_bytes;
 use coverage::{SearchCoverage, next_second};
 use jiff::{Timestamp, tz::TimeZone};
 use serde::Serialize;
