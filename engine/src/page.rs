@@ -18,10 +18,10 @@ use crate::io::MapBytes;
 pub const PAGE_BYTES: usize = 4096;
 
 /// Bytes of a [`NodePtr`] on disk.
-pub const NODE_PTR_BYTES: usize = 28;
+pub(crate) const NODE_PTR_BYTES: usize = 28;
 
 /// Bytes of a [`TreeRoot`] on disk.
-pub const TREE_ROOT_BYTES: usize = 48;
+pub(crate) const TREE_ROOT_BYTES: usize = 48;
 
 /// Page number in the data file, not a byte offset.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

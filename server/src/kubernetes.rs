@@ -51,7 +51,7 @@ pub(crate) enum KubernetesError {
 
 impl KubernetesError {
     /// Returns whether the API server is unreachable or overloaded, so that the same request may succeed later.
-    pub fn is_transient(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         match self {
             KubernetesError::Connect(_) => true,
             KubernetesError::Refused { status, .. } => {
@@ -79,7 +79,7 @@ pub(crate) enum ApplyMode {
 
 impl ObjectPath {
     /// Returns `None` if the object does not exist.
-    pub async fn get(&self) -> Result<Option<Value>, KubernetesError> {
+    pub(crate) async fn get(&self) -> Result<Option<Value>, KubernetesError> {
         match self.request(Method::GET, "", Bytes::new()).await {
             Err(KubernetesError::Refused { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
             other => other.map(Some),
@@ -87,7 +87,7 @@ impl ObjectPath {
     }
 
     /// Unlike a POST, a server-side apply works with a Role that names the objects which it may create.
-    pub async fn apply(&self, object: &Value, mode: ApplyMode) -> Result<(), KubernetesError> {
+    pub(crate) async fn apply(&self, object: &Value, mode: ApplyMode) -> Result<(), KubernetesError> {
         let query = match mode {
             ApplyMode::Create => format!("?fieldManager=cairn-{:016x}", fastrand::u64(..)),
             ApplyMode::Overwrite => "?fieldManager=cairn&force=true".to_owned(),

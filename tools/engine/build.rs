@@ -10,7 +10,7 @@ use std::{env, fs, io};
 use clap::{CommandFactory, ValueEnum};
 use clap_complete::Shell;
 
-#[allow(dead_code)] // the program reads the fields
+#[allow(dead_code, unreachable_pub)] // the program reads the fields, and `cairnctl` fills them
 #[path = "src/cli.rs"]
 mod cli;
 #[allow(dead_code)] // the program reads the fields

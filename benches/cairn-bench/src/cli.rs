@@ -39,7 +39,7 @@ Exit codes:
 /// A load generator for any etcd v3 server
 #[derive(Parser)]
 #[command(name = "cairn-bench", version, after_help = NOTES, arg_required_else_help = false)]
-pub enum BenchCommand {
+pub(crate) enum BenchCommand {
     /// Puts of random keys
     Put(SingleArgs),
     /// Linearizable gets of random keys
@@ -84,12 +84,12 @@ pub enum BenchCommand {
 
 impl BenchCommand {
     /// Parses the arguments after the name of the tool. The error may be a request for help.
-    pub fn from_words(words: &[String]) -> Result<BenchCommand, clap::Error> {
+    pub(crate) fn from_words(words: &[String]) -> Result<BenchCommand, clap::Error> {
         BenchCommand::try_parse_from(["cairn-bench"].into_iter().chain(words.iter().map(String::as_str)))
     }
 
     /// Measures and prints. Returns true if every request succeeded and every goal has a value.
-    pub async fn run(self) -> Result<bool> {
+    pub(crate) async fn run(self) -> Result<bool> {
         let repeat = SingleLoad::Repeat;
         match self {
             Self::Put(args) => single::run(&args, repeat(Operation::Put)).await,
@@ -113,7 +113,7 @@ impl BenchCommand {
 }
 
 /// Returns a mistake in the command line `words` as one line.
-pub fn describe_mistake(error: &clap::Error, words: &[String]) -> String {
+pub(crate) fn describe_mistake(error: &clap::Error, words: &[String]) -> String {
     let text = match error.kind() {
         ErrorKind::MissingSubcommand => "a command is needed".to_owned(),
         _ => error.to_string(),

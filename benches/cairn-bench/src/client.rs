@@ -31,7 +31,7 @@ const FRAME_BYTES_MAX: u32 = 1 << 20;
 
 /// The address of a server, `http://HOST:PORT` or `HOST:PORT`, and what a client needs to get in.
 #[derive(Clone, Debug)]
-pub struct Endpoint {
+pub(crate) struct Endpoint {
     authority: String,
     port: u16,
     tls: Option<Arc<ClientConfig>>,
@@ -39,13 +39,13 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    pub fn local(port: u16) -> Endpoint {
+    pub(crate) fn local(port: u16) -> Endpoint {
         Endpoint { authority: format!("127.0.0.1:{port}"), port, tls: None, token: None }
     }
 
     /// Returns the same endpoint under TLS. The server must have a certificate from one of `cas`. The cipher suites
     /// are offered in the order of Go clients, short keys first, and include TLS 1.2, the newest version of etcd 3.5.
-    pub fn with_tls(
+    pub(crate) fn with_tls(
         self,
         cas: Vec<CertificateDer<'static>>,
         identity: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
@@ -74,12 +74,12 @@ impl Endpoint {
     }
 
     /// Returns the same endpoint with a token in each request.
-    pub fn with_token(self, token: &str) -> Result<Endpoint> {
+    pub(crate) fn with_token(self, token: &str) -> Result<Endpoint> {
         let token = HeaderValue::from_str(token).context(format_args!("{self}: its token"))?;
         Ok(Endpoint { token: Some(token), ..self })
     }
 
-    pub fn port(&self) -> u16 {
+    pub(crate) fn port(&self) -> u16 {
         self.port
     }
 
@@ -114,13 +114,13 @@ impl fmt::Display for Endpoint {
 }
 
 /// One HTTP/2 connection. A task of its own drives it until this value is dropped.
-pub struct Connection {
+pub(crate) struct Connection {
     connection: cairn_client::Connection,
     token: Option<HeaderValue>,
 }
 
 impl Connection {
-    pub async fn open(endpoint: &Endpoint) -> Result<Connection> {
+    pub(crate) async fn open(endpoint: &Endpoint) -> Result<Connection> {
         let mut options = ConnectionOptions::default();
         options.stream_window_bytes = WINDOW_BYTES;
         options.connection_window_bytes = WINDOW_BYTES;
@@ -131,19 +131,19 @@ impl Connection {
     }
 
     /// Returns whether the server has been silent since `start` for `limit`, and for what its distance adds.
-    pub fn is_idle(&self, start: Instant, limit: Duration) -> bool {
+    pub(crate) fn is_idle(&self, start: Instant, limit: Duration) -> bool {
         self.connection.is_idle(start, limit)
     }
 
     /// Returns a caller of the method at `path`. Any number of callers can work at the same time.
-    pub fn caller(&self, path: &'static str) -> RpcCaller {
+    pub(crate) fn caller(&self, path: &'static str) -> RpcCaller {
         let mut head = self.connection.request(PathAndQuery::from_static(path));
         head.headers_mut().extend(self.token.clone().map(|token| (AUTHORIZATION, token)));
         RpcCaller { send: self.connection.sender(), head }
     }
 }
 
-pub struct RpcCaller {
+pub(crate) struct RpcCaller {
     send: SendRequest<Bytes>,
     head: Request<()>,
 }
@@ -163,13 +163,13 @@ impl RpcCaller {
     }
 
     /// Opens a stream with its first frames. `last` says that no other follows.
-    pub async fn stream(&mut self, frames: Bytes, last: bool) -> Result<RpcStream, CallError> {
+    pub(crate) async fn stream(&mut self, frames: Bytes, last: bool) -> Result<RpcStream, CallError> {
         let (send, response) = self.begin(frames, last).await?;
         Ok(RpcStream { send, body: accepted_body(response).await?, unread: BytesMut::new() })
     }
 
     /// Sends one frame and waits for the whole response.
-    pub async fn call(&mut self, frame: Bytes) -> Result<Bytes, CallError> {
+    pub(crate) async fn call(&mut self, frame: Bytes) -> Result<Bytes, CallError> {
         let (_, response) = self.begin(frame, true).await?;
         let mut body = accepted_body(response).await?;
         let mut response = Bytes::new();
@@ -180,7 +180,11 @@ impl RpcCaller {
     }
 
     /// Sends one frame and discards the response. Reports the size of each piece as it arrives, and returns their sum.
-    pub async fn count_bytes(&mut self, frame: Bytes, arrived: impl Fn(u64)) -> Result<u64, CallError> {
+    pub(crate) async fn count_bytes(
+        &mut self,
+        frame: Bytes,
+        arrived: impl Fn(u64),
+    ) -> Result<u64, CallError> {
         let (_, response) = self.begin(frame, true).await?;
         let mut body = accepted_body(response).await?;
         let mut bytes = 0;
@@ -193,19 +197,19 @@ impl RpcCaller {
 }
 
 /// A call with many responses. Dropping it cancels the call.
-pub struct RpcStream {
+pub(crate) struct RpcStream {
     send: SendStream<Bytes>,
     body: RecvStream,
     unread: BytesMut,
 }
 
 impl RpcStream {
-    pub fn send(&mut self, frames: Bytes) -> Result<(), CallError> {
+    pub(crate) fn send(&mut self, frames: Bytes) -> Result<(), CallError> {
         self.send.send_data(frames, false).map_err(connection_lost)
     }
 
     /// Returns the next message without its gRPC head, or `None` after the last one.
-    pub async fn next(&mut self) -> Result<Option<Bytes>, CallError> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, CallError> {
         loop {
             if let Some(([_, len @ ..], rest)) = self.unread.split_first_chunk::<GRPC_HEAD_BYTES>()
                 && let Some(message) = rest.get(..u32::from_be_bytes(*len) as usize)
@@ -219,7 +223,7 @@ impl RpcStream {
     }
 
     /// Returns the next message of a stream that must have one.
-    pub async fn message(&mut self) -> Result<Bytes, CallError> {
+    pub(crate) async fn message(&mut self) -> Result<Bytes, CallError> {
         self.next().await?.ok_or_else(|| CallError::Lost("the server ended a stream".to_owned()))
     }
 }

@@ -17,9 +17,9 @@ use crate::response;
 use crate::server::{Server, ServerLauncher, ServerSpec};
 
 /// The usual size of a cluster.
-pub const MEMBERS: usize = 3;
-pub const ELECTION_TIMEOUT_MS: u64 = 1000;
-pub const HEARTBEAT_INTERVAL_MS: u64 = 100;
+pub(crate) const MEMBERS: usize = 3;
+pub(crate) const ELECTION_TIMEOUT_MS: u64 = 1000;
+pub(crate) const HEARTBEAT_INTERVAL_MS: u64 = 100;
 /// How long the members may take to agree on a leader after a change.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -27,7 +27,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-pub struct Cluster {
+pub(crate) struct Cluster {
     pub members: Vec<Server>,
     /// The members read its files as long as they run.
     _certificate: Option<ServerCertificate>,
@@ -35,7 +35,7 @@ pub struct Cluster {
 
 impl Cluster {
     /// Starts `count` members in empty directories, and waits until all respond.
-    pub async fn start(
+    pub(crate) async fn start(
         launcher: &ServerLauncher,
         spec: &ServerSpec,
         count: usize,
@@ -53,19 +53,19 @@ impl Cluster {
     }
 
     /// Waits until each running member has every write that was acknowledged before.
-    pub async fn ready(&mut self) -> Result {
+    pub(crate) async fn ready(&mut self) -> Result {
         for member in self.members.iter_mut().filter(|member| member.is_up()) {
             member.ready().await?;
         }
         Ok(())
     }
 
-    pub fn endpoints(&self) -> Vec<Endpoint> {
+    pub(crate) fn endpoints(&self) -> Vec<Endpoint> {
         self.members.iter().map(|member| member.endpoint.clone()).collect()
     }
 
     /// Returns the index of the leader once all running members name the same one.
-    pub async fn leader(&self) -> Result<usize> {
+    pub(crate) async fn leader(&self) -> Result<usize> {
         let begin = Instant::now();
         while begin.elapsed() < LEADER_TIMEOUT {
             if let Some(leader) = self.agreed_leader().await {
@@ -93,17 +93,17 @@ impl Cluster {
     }
 
     /// Kills all running members. Fails if one has ended by itself.
-    pub fn kill(mut self) -> Result {
+    pub(crate) fn kill(mut self) -> Result {
         self.members.iter_mut().filter(|member| member.is_up()).try_for_each(Server::kill)
     }
 }
 
 /// Does the same as [`fetch_status`], but gives up on a member that hangs.
-pub async fn probe_status(endpoint: &Endpoint) -> Option<StatusResponse> {
+pub(crate) async fn probe_status(endpoint: &Endpoint) -> Option<StatusResponse> {
     tokio::time::timeout(PROBE_TIMEOUT, fetch_status(endpoint)).await.ok()?
 }
 
-pub async fn fetch_status(endpoint: &Endpoint) -> Option<StatusResponse> {
+pub(crate) async fn fetch_status(endpoint: &Endpoint) -> Option<StatusResponse> {
     let connection = Connection::open(endpoint).await.ok()?;
     let mut caller = connection.caller("/etcdserverpb.Maintenance/Status");
     response::decode(&caller.call(encode_frame(&StatusRequest {})).await.ok()?).ok()

@@ -13,13 +13,13 @@ use crate::cli::{BenchCommand, describe_mistake};
 use crate::error::{BenchError, ErrorContext as _, Result};
 
 /// All requests were answered, and every goal has a result (met or missed).
-pub const EXIT_OK: u8 = 0;
+pub(crate) const EXIT_OK: u8 = 0;
 /// A request failed, or the result of a goal could not be measured.
-pub const EXIT_FAILED: u8 = 1;
+pub(crate) const EXIT_FAILED: u8 = 1;
 /// The measurement was not possible.
-pub const EXIT_COULD_NOT_RUN: u8 = 2;
+pub(crate) const EXIT_COULD_NOT_RUN: u8 = 2;
 /// The command line is wrong.
-pub const EXIT_USAGE: u8 = 64;
+pub(crate) const EXIT_USAGE: u8 = 64;
 
 /// Runs the tool. `words` are the arguments after its name.
 pub fn run(words: &[String]) -> ExitCode {

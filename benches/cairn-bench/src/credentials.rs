@@ -35,7 +35,7 @@ const KEY_FILE: &str = "server.key";
 
 /// Who must present a certificate.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum TlsMode {
+pub(crate) enum TlsMode {
     /// Only the server, on its client port.
     Server,
     /// Both ends, on the client port and on the peer port.
@@ -43,7 +43,7 @@ pub enum TlsMode {
 }
 
 /// A certificate for 127.0.0.1, from a CA of its own. With mTLS, the clients and the peers present it too.
-pub struct ServerCertificate {
+pub(crate) struct ServerCertificate {
     dir: tempfile::TempDir,
     mode: TlsMode,
     ca: CertificateDer<'static>,
@@ -53,7 +53,7 @@ pub struct ServerCertificate {
 
 impl ServerCertificate {
     /// Makes the certificate and writes its files.
-    pub fn new(mode: TlsMode) -> Result<ServerCertificate> {
+    pub(crate) fn new(mode: TlsMode) -> Result<ServerCertificate> {
         let (ca, certificate, key) = issue().context("a certificate")?;
         let dir = tempfile::tempdir().context("a directory for a certificate")?;
         for (name, pem) in
@@ -65,12 +65,12 @@ impl ServerCertificate {
         Ok(ServerCertificate { dir, mode, ca: ca.into(), certificate: certificate.into(), key })
     }
 
-    pub fn is_mutual(&self) -> bool {
+    pub(crate) fn is_mutual(&self) -> bool {
         self.mode == TlsMode::Mutual
     }
 
     /// Returns the flags of a server that uses the certificate.
-    pub fn flags(&self) -> Vec<String> {
+    pub(crate) fn flags(&self) -> Vec<String> {
         let file = |flag: String, name| format!("--{flag}={}", self.dir.path().join(name).display());
         let ports: &[&str] = if self.is_mutual() { &["", "peer-"] } else { &[""] };
         let mut flags = Vec::new();
@@ -86,7 +86,7 @@ impl ServerCertificate {
     }
 
     /// Returns `endpoint` as a client of such a server must call it.
-    pub fn secure(&self, endpoint: Endpoint) -> Result<Endpoint> {
+    pub(crate) fn secure(&self, endpoint: Endpoint) -> Result<Endpoint> {
         let identity =
             || (vec![self.certificate.clone()], PrivatePkcs8KeyDer::from(self.key.serialize_der()).into());
         endpoint.with_tls(vec![self.ca.clone()], self.is_mutual().then(identity))
@@ -109,7 +109,7 @@ fn issue() -> Result<(Certificate, Certificate, KeyPair), rcgen::Error> {
 }
 
 /// Turns authentication on, and logs in as the measuring user.
-pub async fn log_in(endpoint: &Endpoint) -> Result<Endpoint> {
+pub(crate) async fn log_in(endpoint: &Endpoint) -> Result<Endpoint> {
     let connection = Connection::open(endpoint).await?;
     let call = async |method: &'static str, frame: Bytes| {
         let response = connection.caller(method).call(frame).await;

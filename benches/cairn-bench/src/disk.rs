@@ -19,18 +19,18 @@ const WRITTEN_SECTORS_FIELD: usize = 6;
 const READ_BYTES: usize = 1 << 20;
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub struct BlockDevice(u64);
+pub(crate) struct BlockDevice(u64);
 
 impl BlockDevice {
     /// Returns the device of the largest file that a process has open.
-    pub fn of_process(pid: u32) -> Option<BlockDevice> {
+    pub(crate) fn of_process(pid: u32) -> Option<BlockDevice> {
         let open =
             fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten().flat_map(|fd| fs::metadata(fd.path()));
         Some(BlockDevice(open.filter(Metadata::is_file).max_by_key(Metadata::len)?.dev()))
     }
 
     /// Returns what all processes have written so far. `None` for a file system without a device, such as tmpfs.
-    pub fn written_bytes(&self) -> Option<u64> {
+    pub(crate) fn written_bytes(&self) -> Option<u64> {
         let stat =
             fs::read_to_string(format!("/sys/dev/block/{}:{}/stat", major(self.0), minor(self.0))).ok()?;
         Some(stat.split_whitespace().nth(WRITTEN_SECTORS_FIELD)?.parse::<u64>().ok()? * SECTOR_BYTES)
@@ -38,14 +38,14 @@ impl BlockDevice {
 }
 
 /// Writes all dirty pages of a directory's file system, and then returns [`BlockDevice::written_bytes`].
-pub fn flush_and_count(dir: &Path) -> io::Result<Option<u64>> {
+pub(crate) fn flush_and_count(dir: &Path) -> io::Result<Option<u64>> {
     let dir = File::open(dir)?;
     syncfs(&dir)?;
     Ok(BlockDevice(dir.metadata()?.dev()).written_bytes())
 }
 
 /// Removes the files under a directory from the page cache. No process may have them mapped.
-pub fn evict(dir: &Path) -> io::Result<()> {
+pub(crate) fn evict(dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         if entry.file_type()?.is_dir() {
@@ -61,6 +61,6 @@ pub fn evict(dir: &Path) -> io::Result<()> {
 }
 
 /// Reads a file into the page cache.
-pub fn preload(path: &Path) -> io::Result<()> {
+pub(crate) fn preload(path: &Path) -> io::Result<()> {
     io::copy(&mut BufReader::with_capacity(READ_BYTES, File::open(path)?), &mut io::sink()).map(drop)
 }

@@ -42,7 +42,7 @@ const TICK: Duration = Duration::from_millis(200);
 
 /// The running members of a server, and how to put a load on them.
 #[derive(Clone)]
-pub struct LoadTarget {
+pub(crate) struct LoadTarget {
     pub endpoints: Vec<Endpoint>,
     /// Empty if the processes are not known.
     pub pids: Vec<u32>,
@@ -57,7 +57,7 @@ pub struct LoadTarget {
 }
 
 #[derive(Clone)]
-pub enum LoadMode {
+pub(crate) enum LoadMode {
     /// The first failure ends the load. The caller limits its time.
     FailFast,
     /// Failures are counted, and a client ends with its connection. The driver shows progress and notices a stall.
@@ -66,7 +66,7 @@ pub enum LoadMode {
 
 /// When clients begin no further step. Each of them makes at least one, except with `Steps` or a rate.
 #[derive(Clone, Copy)]
-pub enum StopCondition<'a> {
+pub(crate) enum StopCondition<'a> {
     /// After a warm-up and a window.
     Window,
     Steps(u64),
@@ -74,7 +74,7 @@ pub enum StopCondition<'a> {
 }
 
 /// One client, with one request at a time.
-pub struct LoadClient<'a> {
+pub(crate) struct LoadClient<'a> {
     pub number: u64,
     pub connection: &'a Connection,
     /// A stream that a workload keeps from step to step.
@@ -88,12 +88,12 @@ pub struct LoadClient<'a> {
 
 impl LoadClient<'_> {
     /// Makes a call, and records its latency and the size of its response.
-    pub async fn call(&mut self, path: &'static str, frame: Bytes) -> Result<Bytes> {
+    pub(crate) async fn call(&mut self, path: &'static str, frame: Bytes) -> Result<Bytes> {
         self.call_checked(path, frame, Ok).await
     }
 
     /// Sends a request for the key of `index`, and checks the response.
-    pub async fn send(&mut self, template: &RequestTemplate, index: u64) -> Result<KvSummary> {
+    pub(crate) async fn send(&mut self, template: &RequestTemplate, index: u64) -> Result<KvSummary> {
         let check = |body: Bytes| Ok(response::check(template.operation(), &body)?);
         self.call_checked(template.operation().path(), template.frame(index), check).await
     }
@@ -123,14 +123,14 @@ impl LoadClient<'_> {
 }
 
 /// Runs some futures side by side until all have ended, or one fails.
-pub async fn run_all<'a>(works: impl Iterator<Item = impl Future<Output = Result> + 'a>) -> Result {
+pub(crate) async fn run_all<'a>(works: impl Iterator<Item = impl Future<Output = Result> + 'a>) -> Result {
     let works: FuturesUnordered<LocalBoxFuture<'a, Result>> = works.map(|work| work.boxed_local()).collect();
     // They share one task, and must not share its budget.
     unconstrained(works.try_collect()).await
 }
 
 /// Does some work on a new thread with its own runtime. Dropping the future cancels the work.
-pub async fn on_thread<T: Send + 'static>(
+pub(crate) async fn on_thread<T: Send + 'static>(
     name: &'static str,
     work: impl AsyncFnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
@@ -154,7 +154,7 @@ pub async fn on_thread<T: Send + 'static>(
 
 impl LoadTarget {
     /// Returns a target with the usual settings, for those of the members that run.
-    pub fn new<'a>(members: impl IntoIterator<Item = &'a Server>, length: Duration) -> LoadTarget {
+    pub(crate) fn new<'a>(members: impl IntoIterator<Item = &'a Server>, length: Duration) -> LoadTarget {
         let running = members.into_iter().filter(|member| member.is_up());
         let (endpoints, pids) = running.map(|member| (member.endpoint.clone(), member.pid())).unzip();
         let warmup = length / WARMUP_DIVISOR;
@@ -169,12 +169,12 @@ impl LoadTarget {
         }
     }
 
-    pub fn with_connections(&self, connections: Option<usize>) -> LoadTarget {
+    pub(crate) fn with_connections(&self, connections: Option<usize>) -> LoadTarget {
         LoadTarget { connections, ..self.clone() }
     }
 
     /// Opens connections to the members in turn.
-    pub async fn connect(&self, count: usize) -> Result<Vec<Connection>> {
+    pub(crate) async fn connect(&self, count: usize) -> Result<Vec<Connection>> {
         let mut connections = Vec::new();
         for endpoint in self.endpoints.iter().cycle().take(count) {
             connections.push(Connection::open(endpoint).boxed_local().await?);
@@ -183,12 +183,12 @@ impl LoadTarget {
     }
 
     /// Makes one call.
-    pub async fn call(&self, path: &'static str, request: &impl Message) -> Result<Bytes> {
+    pub(crate) async fn call(&self, path: &'static str, request: &impl Message) -> Result<Bytes> {
         Ok(self.connect(1).await?[0].caller(path).call(encode_frame(request)).await?)
     }
 
     /// Lets `clients` repeat `step`, which gets the number of the steps that began before it.
-    pub async fn drive(
+    pub(crate) async fn drive(
         &self,
         clients: usize,
         stop: StopCondition<'_>,
@@ -229,7 +229,7 @@ impl LoadTarget {
     }
 
     /// Does some work, and also returns the time and the CPU time that it took.
-    pub async fn measure_usage<T>(
+    pub(crate) async fn measure_usage<T>(
         &self,
         work: impl Future<Output = Result<T>>,
     ) -> Result<(T, ResourceUsage)> {

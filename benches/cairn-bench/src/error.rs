@@ -8,12 +8,12 @@ use std::fmt::Display;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-pub type Result<T = (), E = BenchError> = std::result::Result<T, E>;
+pub(crate) type Result<T = (), E = BenchError> = std::result::Result<T, E>;
 
 type Cause = Box<dyn std::error::Error + Send + Sync>;
 
 #[derive(Debug, thiserror::Error)]
-pub enum BenchError {
+pub(crate) enum BenchError {
     /// A call of the system or of a library failed. `subject` is the file, the server or the step.
     #[error("{subject}: {source}")]
     Context { subject: String, source: Cause },
@@ -107,7 +107,7 @@ pub enum BenchError {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum CallError {
+pub(crate) enum CallError {
     /// The server responded with an error.
     #[error("grpc-status {code}: {message}")]
     Status { code: String, message: String },
@@ -118,7 +118,7 @@ pub enum CallError {
 
 impl CallError {
     /// Returns the gRPC status, if the server sent one.
-    pub fn code(&self) -> Option<tonic::Code> {
+    pub(crate) fn code(&self) -> Option<tonic::Code> {
         let CallError::Status { code, .. } = self else { return None };
         code.parse().ok().map(tonic::Code::from_i32)
     }
@@ -127,9 +127,9 @@ impl CallError {
 /// The reason why a body is not a correct response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct InvalidResponse(pub &'static str);
+pub(crate) struct InvalidResponse(pub &'static str);
 
-pub trait ErrorContext<T> {
+pub(crate) trait ErrorContext<T> {
     /// Names the subject of an error.
     fn context(self, subject: impl Display) -> Result<T>;
 }

@@ -40,7 +40,7 @@ impl AckClock {
 }
 
 /// Clients that work until this value is dropped.
-pub struct FailoverClients {
+pub(crate) struct FailoverClients {
     clock: Arc<Mutex<AckClock>>,
     /// Dropping this ends the clients.
     _clients: JoinSet<()>,
@@ -48,29 +48,29 @@ pub struct FailoverClients {
 
 impl FailoverClients {
     /// Starts the clients. They begin at the members in turn.
-    pub fn start(endpoints: &[Endpoint], clients: usize, shape: DataShape) -> FailoverClients {
+    pub(crate) fn start(endpoints: &[Endpoint], clients: usize, shape: DataShape) -> FailoverClients {
         let clock =
             Arc::new(Mutex::new(AckClock { last: Instant::now(), longest_gap: Duration::ZERO, count: 0 }));
         let client = |number| run_client(number, endpoints.to_vec(), shape, Arc::clone(&clock));
         FailoverClients { _clients: (0..clients).map(client).collect(), clock }
     }
 
-    pub fn acknowledged(&self) -> u64 {
+    pub(crate) fn acknowledged(&self) -> u64 {
         self.clock.lock().count
     }
 
     /// Forgets the gaps that have ended.
-    pub fn reset_gap(&self) {
+    pub(crate) fn reset_gap(&self) {
         self.clock.lock().longest_gap = Duration::ZERO;
     }
 
     /// Returns the time since the last acknowledged write.
-    pub fn silence(&self) -> Duration {
+    pub(crate) fn silence(&self) -> Duration {
         self.clock.lock().last.elapsed()
     }
 
     /// Returns the longest time without an acknowledged write since the reset. Includes the current gap.
-    pub fn gap(&self) -> Duration {
+    pub(crate) fn gap(&self) -> Duration {
         self.silence().max(self.clock.lock().longest_gap)
     }
 }

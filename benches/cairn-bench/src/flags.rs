@@ -17,14 +17,14 @@ use crate::error::{BenchError, ErrorContext as _, Result};
 use crate::request::{DataShape, KEY_BYTES_MAX, KEY_BYTES_MIN};
 use crate::server::{ServerLauncher, ServerSpec};
 
-pub const IN_FLIGHT: RangeInclusive<usize> = 1..=100_000;
-pub const ROUNDS: RangeInclusive<usize> = 1..=1000;
+pub(crate) const IN_FLIGHT: RangeInclusive<usize> = 1..=100_000;
+pub(crate) const ROUNDS: RangeInclusive<usize> = 1..=1000;
 /// The shortest window, in seconds.
-pub const WINDOW_MIN: f64 = 0.1;
+pub(crate) const WINDOW_MIN: f64 = 0.1;
 
 /// The two servers of a comparison.
 #[derive(Args)]
-pub struct ServerPairArgs {
+pub(crate) struct ServerPairArgs {
     /// The server to compare with
     #[arg(long, value_name = "CMD", default_value = "etcd")]
     left: ServerSpec,
@@ -35,7 +35,7 @@ pub struct ServerPairArgs {
 
 impl ServerPairArgs {
     /// Returns both servers, with different names.
-    pub fn specs(&self) -> [ServerSpec; 2] {
+    pub(crate) fn specs(&self) -> [ServerSpec; 2] {
         let mut left = self.left.clone();
         let mut right = self.right.clone();
         if left.name == right.name {
@@ -45,14 +45,14 @@ impl ServerPairArgs {
         [left, right]
     }
 
-    pub fn names(&self) -> [String; 2] {
+    pub(crate) fn names(&self) -> [String; 2] {
         self.specs().map(|spec| spec.name)
     }
 }
 
 /// The data of a load, its connections and its window.
 #[derive(Args)]
-pub struct LoadArgs {
+pub(crate) struct LoadArgs {
     /// Maximum HTTP/2 connections
     #[arg(long, value_name = "N", default_value = "8", value_parser = within(1..=10_000_usize))]
     pub connections: usize,
@@ -71,17 +71,17 @@ pub struct LoadArgs {
 }
 
 impl LoadArgs {
-    pub fn shape(&self) -> DataShape {
+    pub(crate) fn shape(&self) -> DataShape {
         DataShape::new(self.keys, self.key_bytes, self.value_bytes)
     }
 
-    pub fn describe_data(&self) -> String {
+    pub(crate) fn describe_data(&self) -> String {
         format!("{} keys of {} bytes, values of {} bytes", self.keys, self.key_bytes, self.value_bytes)
     }
 }
 
 #[derive(Args)]
-pub struct WarmupArgs {
+pub(crate) struct WarmupArgs {
     /// Warm-up before each measurement
     #[arg(long = "warmup", id = "warmup", value_name = "S", default_value = "1", value_parser = seconds_from(0.0))]
     pub length: Duration,
@@ -89,7 +89,7 @@ pub struct WarmupArgs {
 
 /// The flags of every command that starts servers.
 #[derive(Args)]
-pub struct RunArgs {
+pub(crate) struct RunArgs {
     /// Run the server on one CPU and the client on another
     #[arg(long)]
     pub pinned: bool,
@@ -102,18 +102,18 @@ pub struct RunArgs {
 }
 
 impl RunArgs {
-    pub fn launcher(&self) -> Result<ServerLauncher> {
+    pub(crate) fn launcher(&self) -> Result<ServerLauncher> {
         ServerLauncher::new(self.dir.clone().unwrap_or_else(std::env::temp_dir), self.pinned)
     }
 }
 
 /// Gives a shared flag another default.
-pub fn default_to(value: &'static str) -> impl FnOnce(Arg) -> Arg {
+pub(crate) fn default_to(value: &'static str) -> impl FnOnce(Arg) -> Arg {
     move |arg| arg.default_value(value)
 }
 
 /// Returns a parser of numbers within bounds.
-pub fn within<T>(bounds: RangeInclusive<T>) -> impl Fn(&str) -> Result<T> + Clone
+pub(crate) fn within<T>(bounds: RangeInclusive<T>) -> impl Fn(&str) -> Result<T> + Clone
 where
     T: FromStr<Err: std::error::Error + Send + Sync + 'static> + PartialOrd + Display + Clone,
 {
@@ -124,7 +124,7 @@ where
 }
 
 /// Returns a parser of seconds, which may have a fraction. The longest time is one day.
-pub fn seconds_from(min: f64) -> impl Fn(&str) -> Result<Duration> + Clone {
+pub(crate) fn seconds_from(min: f64) -> impl Fn(&str) -> Result<Duration> + Clone {
     move |text| within(min..=24.0 * 3600.0)(text).map(Duration::from_secs_f64)
 }
 

@@ -13,7 +13,7 @@ const SIGNIFICANT_DIGITS: u8 = 3;
 /// 18 minutes. Only the maximum shows a longer value.
 const TRACKED_NS_MAX: u64 = 1 << 40;
 
-pub struct LatencyHistogram {
+pub(crate) struct LatencyHistogram {
     nanos: Histogram<u64>,
     max: Duration,
 }
@@ -27,26 +27,26 @@ impl Default for LatencyHistogram {
 }
 
 impl LatencyHistogram {
-    pub fn record(&mut self, latency: Duration) {
+    pub(crate) fn record(&mut self, latency: Duration) {
         self.nanos.saturating_record(u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX));
         self.max = self.max.max(latency);
     }
 
-    pub fn merge(&mut self, other: &LatencyHistogram) {
+    pub(crate) fn merge(&mut self, other: &LatencyHistogram) {
         self.nanos.add(&other.nanos).expect("all histograms have the same bounds");
         self.max = self.max.max(other.max);
     }
 
-    pub fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.nanos.len()
     }
 
-    pub fn max(&self) -> Duration {
+    pub(crate) fn max(&self) -> Duration {
         self.max
     }
 
     /// Returns the value that a share `q` of all values does not exceed. Zero if no value was recorded.
-    pub fn quantile(&self, q: f64) -> Duration {
+    pub(crate) fn quantile(&self, q: f64) -> Duration {
         // For 0 the library returns the lower end of a bucket, which may be below every value.
         Duration::from_nanos(self.nanos.value_at_quantile(q.max(f64::MIN_POSITIVE))).min(self.max)
     }

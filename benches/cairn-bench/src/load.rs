@@ -19,10 +19,10 @@ use crate::server::Server;
 use crate::table::as_mib;
 
 /// The usual time between two samples of a server's memory.
-pub const MEMORY_INTERVAL: Duration = Duration::from_millis(20);
+pub(crate) const MEMORY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Repeats one operation on random keys.
-pub async fn repeat(
+pub(crate) async fn repeat(
     target: &LoadTarget,
     operation: Operation,
     shape: DataShape,
@@ -38,14 +38,23 @@ pub async fn repeat(
 }
 
 /// Puts each key once, with one request for each.
-pub async fn put_each_key(target: &LoadTarget, shape: DataShape, clients: usize) -> Result<Measurement> {
+pub(crate) async fn put_each_key(
+    target: &LoadTarget,
+    shape: DataShape,
+    clients: usize,
+) -> Result<Measurement> {
     let put = RequestTemplate::new(Operation::Put, &shape);
     let stop = StopCondition::Steps(shape.keys);
     target.drive(clients, stop, async |client, n| client.send(&put, n).await.map(drop)).await
 }
 
 /// Measures a window of gets and puts of random keys. Draws `reads` gets for each put.
-pub async fn mix(target: &LoadTarget, shape: DataShape, clients: usize, reads: u64) -> Result<Measurement> {
+pub(crate) async fn mix(
+    target: &LoadTarget,
+    shape: DataShape,
+    clients: usize,
+    reads: u64,
+) -> Result<Measurement> {
     let [put, get] =
         [Operation::Put, Operation::Get].map(|operation| RequestTemplate::new(operation, &shape));
     let measurement = target.drive(clients, StopCondition::Window, async |client, n| {
@@ -56,13 +65,13 @@ pub async fn mix(target: &LoadTarget, shape: DataShape, clients: usize, reads: u
 }
 
 /// Returns the number of keys and the revision of a server.
-pub async fn count_keys(target: &LoadTarget) -> Result<KvSummary> {
+pub(crate) async fn count_keys(target: &LoadTarget) -> Result<KvSummary> {
     let request = RangeRequest { count_only: true, ..full_range() };
     Ok(response::read_range(&target.call(Operation::Count.path(), &request).await?)?)
 }
 
 /// Returns the memory of a server and the size of its data file.
-pub fn measure_footprint(server: &Server) -> Result<Metrics> {
+pub(crate) fn measure_footprint(server: &Server) -> Result<Metrics> {
     let memory = process::memory_usage(server.pid())?;
     let file = server.data_file_bytes()?;
     let bytes =
@@ -71,7 +80,7 @@ pub fn measure_footprint(server: &Server) -> Result<Metrics> {
 }
 
 /// Runs `work`. Also returns the peak anonymous memory of the largest process during that time.
-pub async fn with_peak_memory<T>(
+pub(crate) async fn with_peak_memory<T>(
     pids: &[u32],
     interval: Duration,
     work: impl Future<Output = Result<T>>,

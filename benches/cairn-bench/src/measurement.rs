@@ -19,7 +19,7 @@ const REASONS_MAX: usize = 8;
 
 /// A kind of value. Rates and CPU times count requests, or the events, leases or pairs that a workload is about.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Metric {
+pub(crate) enum Metric {
     Rate,
     Speed,
     Batch,
@@ -62,7 +62,7 @@ pub enum Metric {
 
 impl Metric {
     /// Returns the name in the matrix's JSON, the name for people, and the unit.
-    pub fn names(self) -> [&'static str; 3] {
+    pub(crate) fn names(self) -> [&'static str; 3] {
         match self {
             Rate => ["per_second", "a second", ""],
             Speed => ["mb_per_second", "speed", "MB/s"],
@@ -103,7 +103,7 @@ impl Metric {
         }
     }
 
-    pub fn more_is_better(self) -> bool {
+    pub(crate) fn more_is_better(self) -> bool {
         matches!(self, Rate | Speed | Batch | FloodLists | FloodPuts | FloodLarge)
     }
 
@@ -113,7 +113,7 @@ impl Metric {
     }
 
     /// Summarises the rounds of one server. Where a median would hide a rare event, the worst round takes its place.
-    pub fn summarize(self, rounds: &[f64]) -> Option<RoundSummary> {
+    pub(crate) fn summarize(self, rounds: &[f64]) -> Option<RoundSummary> {
         let summary = RoundSummary::new(rounds)?;
         let takes_worst =
             matches!(self, Failures | FloodFailures | Elections | PeakMemory | KillGapMax | StopGapMax);
@@ -122,44 +122,44 @@ impl Metric {
 }
 
 /// The values of one round.
-pub type Metrics = Vec<(Metric, f64)>;
+pub(crate) type Metrics = Vec<(Metric, f64)>;
 
 /// The values of all rounds of one workload on one server.
 #[derive(Clone, Default)]
-pub struct MetricRounds {
+pub(crate) struct MetricRounds {
     values: BTreeMap<Metric, Vec<f64>>,
     /// Other work has taken too much of the machine during the run.
     pub is_disturbed: bool,
 }
 
 impl MetricRounds {
-    pub fn push(&mut self, metrics: &[(Metric, f64)]) {
+    pub(crate) fn push(&mut self, metrics: &[(Metric, f64)]) {
         for (metric, value) in metrics {
             self.values.entry(*metric).or_default().push(*value);
         }
     }
 
-    pub fn values(&self, metric: Metric) -> &[f64] {
+    pub(crate) fn values(&self, metric: Metric) -> &[f64] {
         self.values.get(&metric).map_or(&[], Vec::as_slice)
     }
 
-    pub fn summary(&self, metric: Metric) -> Option<RoundSummary> {
+    pub(crate) fn summary(&self, metric: Metric) -> Option<RoundSummary> {
         let values = self.values(metric);
         let is_complete = values.iter().all(|value| value.is_finite());
         if is_complete { metric.summarize(values) } else { None }
     }
 
-    pub fn median(&self, metric: Metric) -> Option<f64> {
+    pub(crate) fn median(&self, metric: Metric) -> Option<f64> {
         Some(self.summary(metric)?.median)
     }
 
-    pub fn is_unreliable(&self, metric: Metric) -> bool {
+    pub(crate) fn is_unreliable(&self, metric: Metric) -> bool {
         let Some(summary) = self.summary(metric) else { return false };
         summary.is_unreliable() || (self.is_disturbed && metric.depends_on_other_work())
     }
 
     /// Returns the ratio of this median to that of `other`, if both are reliable.
-    pub fn ratio_to(&self, other: &MetricRounds, metric: Metric) -> Option<f64> {
+    pub(crate) fn ratio_to(&self, other: &MetricRounds, metric: Metric) -> Option<f64> {
         if self.is_unreliable(metric) || other.is_unreliable(metric) {
             return None;
         }
@@ -167,7 +167,13 @@ impl MetricRounds {
     }
 
     /// Returns a goal for the ratio of this median to that of `other`.
-    pub fn ratio_goal(&self, other: &MetricRounds, metric: Metric, name: String, bound: GoalBound) -> Goal {
+    pub(crate) fn ratio_goal(
+        &self,
+        other: &MetricRounds,
+        metric: Metric,
+        name: String,
+        bound: GoalBound,
+    ) -> Goal {
         let value = self.unchecked_ratio_to(other, metric);
         let has_marked_figure = self.is_unreliable(metric) || other.is_unreliable(metric);
         Goal { name, value, bound, is_unreliable: value.is_some() && has_marked_figure }
@@ -178,7 +184,7 @@ impl MetricRounds {
     }
 
     #[cfg(test)]
-    pub fn from_values(metrics: impl IntoIterator<Item = Metric>, rounds: &[&[f64]]) -> MetricRounds {
+    pub(crate) fn from_values(metrics: impl IntoIterator<Item = Metric>, rounds: &[&[f64]]) -> MetricRounds {
         let values = metrics.into_iter().zip(rounds.iter().map(|values| values.to_vec())).collect();
         MetricRounds { values, is_disturbed: false }
     }
@@ -186,7 +192,7 @@ impl MetricRounds {
 
 /// What the clients of one load saw.
 #[derive(Default)]
-pub struct Measurement {
+pub(crate) struct Measurement {
     pub puts: LatencyHistogram,
     /// The latencies of all other calls.
     pub others: LatencyHistogram,
@@ -200,18 +206,18 @@ pub struct Measurement {
 }
 
 impl Measurement {
-    pub fn metrics(&self) -> Metrics {
+    pub(crate) fn metrics(&self) -> Metrics {
         let calls = if self.others.count() > 0 { &self.others } else { &self.puts };
         let speed = vec![self.usage.speed(self.response_bytes)];
         [self.usage.rate_metrics(self.steps), self.put_metrics(), latency_metrics(calls), speed].concat()
     }
 
-    pub fn put_metrics(&self) -> Metrics {
+    pub(crate) fn put_metrics(&self) -> Metrics {
         vec![(PutP99, as_millis(self.puts.quantile(0.99))), (PutMax, as_millis(self.puts.max()))]
     }
 
     /// Returns one of [`Measurement::metrics`], if it could be measured.
-    pub fn value(&self, metric: Metric) -> Option<f64> {
+    pub(crate) fn value(&self, metric: Metric) -> Option<f64> {
         self.metrics()
             .into_iter()
             .find(|(m, value)| *m == metric && value.is_finite())
@@ -219,14 +225,14 @@ impl Measurement {
     }
 }
 
-pub fn latency_metrics(latencies: &LatencyHistogram) -> Metrics {
+pub(crate) fn latency_metrics(latencies: &LatencyHistogram) -> Metrics {
     let quantile = |q| if latencies.count() > 0 { as_millis(latencies.quantile(q)) } else { f64::NAN };
     [(P50, 0.5), (P99, 0.99), (P999, 0.999), (Longest, 1.0)].map(|(metric, q)| (metric, quantile(q))).into()
 }
 
 /// The duration of some work, and the CPU time that was used meanwhile.
 #[derive(Clone, Copy, Default)]
-pub struct ResourceUsage {
+pub(crate) struct ResourceUsage {
     pub elapsed: Duration,
     /// Of all members. `None` if their processes are not known, or are gone.
     pub server_cpu: Option<Duration>,
@@ -237,7 +243,7 @@ pub struct ResourceUsage {
 
 impl ResourceUsage {
     /// Returns the metrics of work that handled `items`.
-    pub fn rate_metrics(self, items: u64) -> Metrics {
+    pub(crate) fn rate_metrics(self, items: u64) -> Metrics {
         let items = items as f64;
         let seconds = self.elapsed.as_secs_f64();
         let micros_each = |cpu: Duration| cpu.as_secs_f64() * 1e6 / items;
@@ -249,14 +255,14 @@ impl ResourceUsage {
         ]
     }
 
-    pub fn speed(self, bytes: u64) -> (Metric, f64) {
+    pub(crate) fn speed(self, bytes: u64) -> (Metric, f64) {
         (Speed, bytes as f64 / 1e6 / self.elapsed.as_secs_f64())
     }
 }
 
 /// Requests that failed, by reason.
 #[derive(Clone, Default, PartialEq, Eq, Debug, serde::Serialize)]
-pub struct FailureCounts {
+pub(crate) struct FailureCounts {
     #[serde(rename = "failed")]
     pub count: u64,
     #[serde(rename = "failures")]
@@ -264,13 +270,13 @@ pub struct FailureCounts {
 }
 
 impl FailureCounts {
-    pub fn add(&mut self, reason: String) {
+    pub(crate) fn add(&mut self, reason: String) {
         self.count += 1;
         let full = self.reasons.len() >= REASONS_MAX && !self.reasons.contains_key(&reason);
         *self.reasons.entry(if full { "other reasons".to_owned() } else { reason }).or_default() += 1;
     }
 
-    pub fn merge(&mut self, other: &FailureCounts) {
+    pub(crate) fn merge(&mut self, other: &FailureCounts) {
         self.count += other.count;
         for (reason, count) in &other.reasons {
             *self.reasons.entry(reason.clone()).or_default() += count;

@@ -19,7 +19,7 @@ use crate::error::{ErrorContext as _, Result};
 const TICK_MIN: Duration = Duration::from_micros(200);
 const TICK_MAX: Duration = Duration::from_millis(50);
 
-pub struct Pacer(Arc<RateSchedule>);
+pub(crate) struct Pacer(Arc<RateSchedule>);
 
 struct RateSchedule {
     per_second: f64,
@@ -32,7 +32,7 @@ struct RateSchedule {
 impl Pacer {
     /// Starts the schedule in a thread of its own, which ends with this value. The runtime's timers round up to a
     /// millisecond, so they are too coarse.
-    pub fn start(per_second: f64) -> Result<Pacer> {
+    pub(crate) fn start(per_second: f64) -> Result<Pacer> {
         let schedule = Arc::new(RateSchedule::new(per_second));
         let tick = Duration::from_secs_f64(1.0 / per_second).clamp(TICK_MIN, TICK_MAX);
         let clock = Arc::clone(&schedule);
@@ -47,12 +47,12 @@ impl Pacer {
     }
 
     /// Waits until the next request is due. Returns the time at which it was due, or `None` after [`Pacer::end`].
-    pub async fn next(&self) -> Option<Instant> {
+    pub(crate) async fn next(&self) -> Option<Instant> {
         self.0.next().await
     }
 
     /// Ends every wait. Returns the number of requests that were due but not taken.
-    pub fn end(&self) -> u64 {
+    pub(crate) fn end(&self) -> u64 {
         self.0.end()
     }
 }

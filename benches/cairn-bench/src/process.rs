@@ -16,14 +16,14 @@ use rustix::time::{ClockId, clock_gettime};
 use crate::error::{BenchError, ErrorContext as _, Result};
 
 /// Returns the CPU time of a process so far: all threads, in user and kernel mode.
-pub fn cpu_time(pid: u32) -> Result<Duration> {
+pub(crate) fn cpu_time(pid: u32) -> Result<Duration> {
     let stat = open(pid).and_then(|process| process.stat()).context(format_args!("/proc/{pid}/stat"))?;
     Ok(from_ticks(stat.utime + stat.stime))
 }
 
 /// Returns the CPU time of the threads that a process has now. It is exact, where [`cpu_time`] counts hundredths of a
 /// second.
-pub fn threads_cpu_time(pid: u32) -> Duration {
+pub(crate) fn threads_cpu_time(pid: u32) -> Duration {
     let threads = open(pid).and_then(|process| process.tasks()).into_iter().flatten().flatten();
     Duration::from_nanos(
         threads.flat_map(|thread| thread.schedstat()).map(|stat| stat.sum_exec_runtime).sum(),
@@ -31,7 +31,7 @@ pub fn threads_cpu_time(pid: u32) -> Duration {
 }
 
 /// Returns the id of each thread that a process has now, and how often the thread has slept so far.
-pub fn thread_wakeups(pid: u32) -> Vec<(u32, u64)> {
+pub(crate) fn thread_wakeups(pid: u32) -> Vec<(u32, u64)> {
     let threads = open(pid).and_then(|process| process.tasks()).into_iter().flatten().flatten();
     let count =
         |thread: Task| Some((thread.tid.cast_unsigned(), thread.status().ok()?.voluntary_ctxt_switches?));
@@ -47,7 +47,7 @@ fn from_ticks(ticks: u64) -> Duration {
 }
 
 /// Describes the processors, the memory and the kernel in one line.
-pub fn describe_machine() -> String {
+pub(crate) fn describe_machine() -> String {
     let cpus = CpuInfo::current().ok();
     format!(
         "{} x {}, {} GiB of memory, Linux {}",
@@ -59,21 +59,21 @@ pub fn describe_machine() -> String {
 }
 
 /// Returns the CPU time of this process so far.
-pub fn own_cpu_time() -> Duration {
+pub(crate) fn own_cpu_time() -> Duration {
     let time = clock_gettime(ClockId::ProcessCPUTime);
     Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec.unsigned_abs() as u32)
 }
 
 /// The CPU time that all processes of this machine have used, and the time in which its CPUs were idle.
 #[derive(Clone, Copy)]
-pub struct MachineTimes {
+pub(crate) struct MachineTimes {
     busy: Duration,
     idle: Duration,
 }
 
 impl MachineTimes {
     /// Returns `None` if the kernel does not report the times.
-    pub fn read() -> Option<MachineTimes> {
+    pub(crate) fn read() -> Option<MachineTimes> {
         let cpu = KernelStats::current().ok()?.total;
         // The time of guests is part of `user`.
         let busy = cpu.user + cpu.nice + cpu.system + cpu.irq? + cpu.softirq? + cpu.steal?;
@@ -82,7 +82,7 @@ impl MachineTimes {
 
     /// Returns the share of all CPUs that other processes have used since `begin`. `known` is the time that server
     /// and client used.
-    pub fn others_since(self, begin: MachineTimes, known: Duration) -> f64 {
+    pub(crate) fn others_since(self, begin: MachineTimes, known: Duration) -> f64 {
         let busy = self.busy.saturating_sub(begin.busy);
         let idle = self.idle.saturating_sub(begin.idle);
         busy.saturating_sub(known).div_duration_f64((busy + idle).max(from_ticks(1)))
@@ -91,14 +91,14 @@ impl MachineTimes {
 
 /// Memory of a process that is in RAM, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct MemoryUsage {
+pub(crate) struct MemoryUsage {
     /// Heap and stacks: memory that belongs to no file.
     pub anonymous: u64,
     /// Includes the pages of mapped files.
     pub resident: u64,
 }
 
-pub fn memory_usage(pid: u32) -> Result<MemoryUsage> {
+pub(crate) fn memory_usage(pid: u32) -> Result<MemoryUsage> {
     let path = format!("/proc/{pid}/status");
     let status = open(pid).and_then(|process| process.status()).context(&path)?;
     let (anonymous_kib, resident_kib) =
@@ -107,7 +107,7 @@ pub fn memory_usage(pid: u32) -> Result<MemoryUsage> {
 }
 
 /// Returns the process of this machine that listens on a TCP port, if it is visible.
-pub fn find_listener(port: u16) -> Option<u32> {
+pub(crate) fn find_listener(port: u16) -> Option<u32> {
     let sockets = [procfs::net::tcp(), procfs::net::tcp6()].into_iter().flatten().flatten();
     let listeners =
         sockets.filter(|socket| socket.state == TcpState::Listen && socket.local_address.port() == port);
@@ -119,7 +119,7 @@ pub fn find_listener(port: u16) -> Option<u32> {
 }
 
 /// Returns two CPUs that this process may use.
-pub fn two_allowed_cpus() -> Result<(usize, usize)> {
+pub(crate) fn two_allowed_cpus() -> Result<(usize, usize)> {
     let allowed = sched_getaffinity(None).context("sched_getaffinity")?;
     let mut cpus = (0..CpuSet::MAX_CPU).filter(|&cpu| allowed.is_set(cpu));
     match (cpus.next(), cpus.next()) {
@@ -129,7 +129,7 @@ pub fn two_allowed_cpus() -> Result<(usize, usize)> {
 }
 
 /// Keeps this thread on one CPU, together with all threads and processes that it starts from now on.
-pub fn pin_to_cpu(cpu: usize) -> Result {
+pub(crate) fn pin_to_cpu(cpu: usize) -> Result {
     let mut set = CpuSet::new();
     set.set(cpu);
     sched_setaffinity(None, &set).context(format_args!("cannot run on CPU {cpu}"))

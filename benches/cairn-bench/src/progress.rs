@@ -8,27 +8,27 @@
 use indicatif::{ProgressBar, ProgressStyle};
 
 #[derive(Clone)]
-pub struct ProgressLine(ProgressBar);
+pub(crate) struct ProgressLine(ProgressBar);
 
 impl ProgressLine {
-    pub fn new() -> ProgressLine {
+    pub(crate) fn new() -> ProgressLine {
         let style = ProgressStyle::with_template("{prefix}{msg}").expect("the template is well formed");
         ProgressLine(ProgressBar::no_length().with_style(style))
     }
 
     /// Sets the text before each following note.
-    pub fn stage(&self, prefix: impl Into<String>) {
+    pub(crate) fn stage(&self, prefix: impl Into<String>) {
         self.0.set_prefix(prefix.into());
         self.note("");
     }
 
-    pub fn note(&self, text: &str) {
+    pub(crate) fn note(&self, text: &str) {
         self.0.set_message(text.to_owned());
         // The bar skips updates that follow each other closely, and this one may stand for minutes.
         self.0.force_draw();
     }
 
-    pub fn clear(&self) {
+    pub(crate) fn clear(&self) {
         self.0.finish_and_clear();
     }
 }

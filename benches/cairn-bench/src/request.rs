@@ -18,22 +18,22 @@ use cairn_proto::etcdserverpb::{
 };
 use prost::Message;
 
-pub const KEY_PREFIX: &[u8] = b"/bench/";
+pub(crate) const KEY_PREFIX: &[u8] = b"/bench/";
 /// The first key after all keys with the prefix [`KEY_PREFIX`].
-pub const KEY_PREFIX_END: &[u8] = b"/bench0";
+pub(crate) const KEY_PREFIX_END: &[u8] = b"/bench0";
 const DIGITS_MIN: usize = 16;
 const DIGITS_MAX: usize = 24;
-pub const KEY_BYTES_MIN: usize = KEY_PREFIX.len() + DIGITS_MIN;
-pub const KEY_BYTES_MAX: usize = 64 << 10;
+pub(crate) const KEY_BYTES_MIN: usize = KEY_PREFIX.len() + DIGITS_MIN;
+pub(crate) const KEY_BYTES_MAX: usize = 64 << 10;
 
 /// Length of the gRPC head of each message: the compressed flag and the message length.
-pub const GRPC_HEAD_BYTES: usize = 5;
+pub(crate) const GRPC_HEAD_BYTES: usize = 5;
 
-pub const COMPACT_PATH: &str = "/etcdserverpb.KV/Compact";
+pub(crate) const COMPACT_PATH: &str = "/etcdserverpb.KV/Compact";
 
 /// The operation of a request.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Operation {
+pub(crate) enum Operation {
     Put,
     Get,
     GetSerializable,
@@ -48,7 +48,7 @@ pub enum Operation {
 }
 
 impl Operation {
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Operation::Put => "put",
             Operation::Get => "get",
@@ -60,7 +60,7 @@ impl Operation {
         }
     }
 
-    pub fn path(self) -> &'static str {
+    pub(crate) fn path(self) -> &'static str {
         match self {
             Operation::Put => "/etcdserverpb.KV/Put",
             Operation::Txn => "/etcdserverpb.KV/Txn",
@@ -113,7 +113,7 @@ impl Operation {
 
 /// The sizes of keys, values and responses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct DataShape {
+pub(crate) struct DataShape {
     /// Number of keys.
     pub keys: u64,
     pub key_bytes: usize,
@@ -124,7 +124,7 @@ pub struct DataShape {
 
 impl DataShape {
     /// Returns a shape with pages of 500 pairs, as Kubernetes has them.
-    pub const fn new(keys: u64, key_bytes: usize, value_bytes: usize) -> DataShape {
+    pub(crate) const fn new(keys: u64, key_bytes: usize, value_bytes: usize) -> DataShape {
         DataShape { keys, key_bytes, value_bytes, limit: 500 }
     }
 }
@@ -133,7 +133,7 @@ impl DataShape {
 const VALUE_PLACEHOLDER: u8 = b'v';
 
 /// The frame of one operation. The key and a new random value are patched into it.
-pub struct RequestTemplate {
+pub(crate) struct RequestTemplate {
     operation: Operation,
     frame: Vec<u8>,
     key_bytes: usize,
@@ -144,7 +144,7 @@ pub struct RequestTemplate {
 }
 
 impl RequestTemplate {
-    pub fn new(operation: Operation, shape: &DataShape) -> RequestTemplate {
+    pub(crate) fn new(operation: Operation, shape: &DataShape) -> RequestTemplate {
         // Only this key gives a run of 0xff: the value is printable, and tags are small.
         let placeholder = vec![0xff; shape.key_bytes];
         let frame = add_grpc_head(&operation.encode(Bytes::from(placeholder.clone()), shape));
@@ -175,12 +175,12 @@ impl RequestTemplate {
         RequestTemplate { operation, frame, key_bytes: shape.key_bytes, key_at, value_at, frames_made }
     }
 
-    pub fn operation(&self) -> Operation {
+    pub(crate) fn operation(&self) -> Operation {
         self.operation
     }
 
     /// Returns the frame for the key of this index.
-    pub fn frame(&self, index: u64) -> Bytes {
+    pub(crate) fn frame(&self, index: u64) -> Bytes {
         let mut frame = self.frame.clone();
         if let Some((&first, others)) = self.key_at.split_first() {
             write_key(index, &mut frame[first..first + self.key_bytes]);
@@ -197,13 +197,13 @@ impl RequestTemplate {
 }
 
 /// Returns the request for all keys of the bench.
-pub fn full_range() -> RangeRequest {
+pub(crate) fn full_range() -> RangeRequest {
     let [key, range_end] = [KEY_PREFIX, KEY_PREFIX_END].map(Bytes::from_static);
     RangeRequest { key, range_end, ..Default::default() }
 }
 
 /// Returns a write as kube-apiserver sends it: it happens if the key still has this mod revision, and a get otherwise.
-pub fn guarded_request(key: Bytes, revision: i64, write: request_op::Request) -> TxnRequest {
+pub(crate) fn guarded_request(key: Bytes, revision: i64, write: request_op::Request) -> TxnRequest {
     let unchanged = Compare {
         target: compare::CompareTarget::Mod.into(),
         key: key.clone(),
@@ -219,7 +219,7 @@ pub fn guarded_request(key: Bytes, revision: i64, write: request_op::Request) ->
 }
 
 /// Returns the frame of a message.
-pub fn encode_frame(message: &impl Message) -> Bytes {
+pub(crate) fn encode_frame(message: &impl Message) -> Bytes {
     add_grpc_head(&message.encode_to_vec()).into()
 }
 
@@ -232,7 +232,7 @@ fn add_grpc_head(message: &[u8]) -> Vec<u8> {
 }
 
 /// Returns the key of this index.
-pub fn key(index: u64, bytes: usize) -> Bytes {
+pub(crate) fn key(index: u64, bytes: usize) -> Bytes {
     let mut key = vec![0; bytes];
     write_key(index, &mut key);
     key.into()
@@ -256,12 +256,12 @@ fn write_key(index: u64, key: &mut [u8]) {
 }
 
 /// Scatters a number with the finalizer of splitmix64, a bijection of 64 bits.
-pub fn scatter(index: u64) -> u64 {
+pub(crate) fn scatter(index: u64) -> u64 {
     cairn_engine::random::draw(index, 1)
 }
 
 /// Returns a value of random bytes. A store compresses by what values share, so each value needs its own seed.
-pub fn random_value(seed: u64, bytes: usize) -> Bytes {
+pub(crate) fn random_value(seed: u64, bytes: usize) -> Bytes {
     let mut value = vec![0; bytes];
     SplitMix::new(scatter(seed)).fill(&mut value);
     value.into()

@@ -10,14 +10,14 @@ use crate::request::{GRPC_HEAD_BYTES, Operation};
 
 /// The revision in the header of a KV response, and its pairs and count.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct KvSummary {
+pub(crate) struct KvSummary {
     pub revision: u64,
     pub pairs: u64,
     pub count: u64,
 }
 
 /// Checks the body of a response: it must be one whole message with the result of the operation.
-pub fn check(operation: Operation, body: &[u8]) -> Result<KvSummary, InvalidResponse> {
+pub(crate) fn check(operation: Operation, body: &[u8]) -> Result<KvSummary, InvalidResponse> {
     let response = read(operation, message(body)?)?;
     match operation {
         Operation::Get | Operation::GetSerializable if response.pairs != 1 => {
@@ -34,17 +34,17 @@ pub fn check(operation: Operation, body: &[u8]) -> Result<KvSummary, InvalidResp
 }
 
 /// Does the same as [`check`] for a range, but the range may be empty.
-pub fn read_range(body: &[u8]) -> Result<KvSummary, InvalidResponse> {
+pub(crate) fn read_range(body: &[u8]) -> Result<KvSummary, InvalidResponse> {
     read(Operation::Range, message(body)?)
 }
 
 /// Decodes the whole message of a response.
-pub fn decode<M: prost::Message + Default>(body: &[u8]) -> Result<M, BenchError> {
+pub(crate) fn decode<M: prost::Message + Default>(body: &[u8]) -> Result<M, BenchError> {
     Ok(M::decode(message(body)?)?)
 }
 
 /// Returns the message of a response, without the gRPC head.
-pub fn message(body: &[u8]) -> Result<&[u8], InvalidResponse> {
+pub(crate) fn message(body: &[u8]) -> Result<&[u8], InvalidResponse> {
     let (head, message) =
         body.split_at_checked(GRPC_HEAD_BYTES).ok_or(InvalidResponse("the answer has no message"))?;
     if head[0] != 0 {
@@ -85,7 +85,7 @@ fn read(operation: Operation, message: &[u8]) -> Result<KvSummary, InvalidRespon
 
 /// What a response of a watch stream says.
 #[derive(Default)]
-pub struct WatchSummary<'a> {
+pub(crate) struct WatchSummary<'a> {
     pub created: bool,
     pub events: usize,
     /// The value of the first event.
@@ -93,7 +93,7 @@ pub struct WatchSummary<'a> {
 }
 
 /// Reads a message of a watch stream.
-pub fn read_watch(message: &[u8]) -> Result<WatchSummary<'_>, InvalidResponse> {
+pub(crate) fn read_watch(message: &[u8]) -> Result<WatchSummary<'_>, InvalidResponse> {
     let mut summary = WatchSummary::default();
     let mut fields = FieldReader(message);
     while let Some(field) = fields.next()? {
@@ -113,7 +113,7 @@ pub fn read_watch(message: &[u8]) -> Result<WatchSummary<'_>, InvalidResponse> {
 }
 
 /// Returns how often a field of bytes occurs in a message, and its last value.
-pub fn last_field(message: &[u8], number: u64) -> Result<(u64, &[u8]), InvalidResponse> {
+pub(crate) fn last_field(message: &[u8], number: u64) -> Result<(u64, &[u8]), InvalidResponse> {
     let mut found = (0, &[][..]);
     let mut fields = FieldReader(message);
     while let Some(field) = fields.next()? {

@@ -24,7 +24,7 @@ struct EndpointUrl {
 type EndpointUrls = Vec<EndpointUrl>;
 
 #[derive(Args)]
-pub struct RunningServerArgs {
+pub(crate) struct RunningServerArgs {
     /// URL[,URL…]
     #[arg(long, value_name = "URLS", default_value = "http://127.0.0.1:2379", value_parser = parse_urls)]
     endpoint: EndpointUrls,
@@ -40,7 +40,7 @@ pub struct RunningServerArgs {
 }
 
 impl RunningServerArgs {
-    pub fn endpoints(&self) -> Result<Vec<Endpoint>> {
+    pub(crate) fn endpoints(&self) -> Result<Vec<Endpoint>> {
         if self.cacert.is_some() && !self.endpoint.iter().any(|url| url.is_https) {
             return Err(BenchError::UnusedCa);
         }

@@ -27,7 +27,7 @@ use crate::request::{DataShape, Operation, RequestTemplate, scatter};
 use crate::{process, response};
 
 /// A quota that holds the largest workloads.
-pub const QUOTA_FLAG: &str = "--quota-backend-bytes=68719476736";
+pub(crate) const QUOTA_FLAG: &str = "--quota-backend-bytes=68719476736";
 /// How long to wait for the first response.
 const READY_TIMEOUT: Duration = Duration::from_secs(300);
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -41,7 +41,7 @@ const LOG_FILE: &str = "server.log";
 
 /// A server from the command line: a binary with arguments. The launcher adds etcd's flags for ports and files.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ServerSpec {
+pub(crate) struct ServerSpec {
     pub name: String,
     words: Vec<String>,
 }
@@ -90,7 +90,7 @@ fn split_words(text: &str) -> Result<Vec<String>> {
 
 /// The CPUs of the server and of this process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum CpuLayout {
+pub(crate) enum CpuLayout {
     Shared,
     Pinned { server: usize, client: usize },
 }
@@ -122,14 +122,14 @@ impl fmt::Display for CpuLayout {
 }
 
 /// Starts servers, each in a new directory under `dir`.
-pub struct ServerLauncher {
+pub(crate) struct ServerLauncher {
     pub dir: PathBuf,
     pub cpus: CpuLayout,
 }
 
 impl ServerLauncher {
     /// With `pinned`, this also moves the calling thread to the client's CPU.
-    pub fn new(dir: PathBuf, pinned: bool) -> Result<ServerLauncher> {
+    pub(crate) fn new(dir: PathBuf, pinned: bool) -> Result<ServerLauncher> {
         if !pinned {
             return Ok(ServerLauncher { dir, cpus: CpuLayout::Shared });
         }
@@ -139,7 +139,7 @@ impl ServerLauncher {
     }
 
     /// Starts a single member, and waits until it responds.
-    pub async fn start(
+    pub(crate) async fn start(
         &self,
         spec: &ServerSpec,
         flags: &[&str],
@@ -151,7 +151,7 @@ impl ServerLauncher {
     }
 
     /// Starts the members of one cluster, and does not wait for them. With `tls`, their clients must use TLS.
-    pub fn spawn(
+    pub(crate) fn spawn(
         &self,
         spec: &ServerSpec,
         count: usize,
@@ -166,7 +166,7 @@ impl ServerLauncher {
 
     /// Starts a second member for a single one, and does not wait for it. Before that, `announce` gets its peer URL.
     /// Also returns the port of its metrics.
-    pub async fn join(
+    pub(crate) async fn join(
         &self,
         spec: &ServerSpec,
         first: &Server,
@@ -226,7 +226,7 @@ impl ServerLauncher {
     }
 
     /// Returns a warning if the data lies on a file system in memory, where a sync costs nothing.
-    pub fn tmpfs_warning(&self) -> Option<&'static str> {
+    pub(crate) fn tmpfs_warning(&self) -> Option<&'static str> {
         const TMPFS_MAGIC: i64 = 0x0102_1994;
         let in_memory = rustix::fs::statfs(&self.dir).is_ok_and(|stat| stat.f_type == TMPFS_MAGIC);
         in_memory
@@ -235,7 +235,7 @@ impl ServerLauncher {
 }
 
 /// One member. Its directory and its ports stay the same over restarts.
-pub struct Server {
+pub(crate) struct Server {
     pub name: String,
     pub endpoint: Endpoint,
     peer_port: u16,
@@ -249,16 +249,16 @@ pub struct Server {
 }
 
 impl Server {
-    pub fn pid(&self) -> u32 {
+    pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    pub fn is_up(&self) -> bool {
+    pub(crate) fn is_up(&self) -> bool {
         self.is_up
     }
 
     /// Waits for the response to a linearizable read. The member then has every write that was acknowledged before.
-    pub async fn ready(&mut self) -> Result {
+    pub(crate) async fn ready(&mut self) -> Result {
         let frame = RequestTemplate::new(Operation::Get, &DataShape::new(1, 32, 0)).frame(0);
         let begin = Instant::now();
         loop {
@@ -281,7 +281,7 @@ impl Server {
     }
 
     /// Starts a server that was stopped or killed. Returns the time until it was ready.
-    pub async fn restart(&mut self) -> Result<Duration> {
+    pub(crate) async fn restart(&mut self) -> Result<Duration> {
         assert!(!self.is_up, "{} still runs", self.name);
         (self.child, self.started) = self.cpus.spawn(&mut self.command)?;
         self.is_up = true;
@@ -290,7 +290,7 @@ impl Server {
     }
 
     /// Sends SIGTERM, and waits for the end of the process.
-    pub async fn stop(&mut self) -> Result {
+    pub(crate) async fn stop(&mut self) -> Result {
         self.signal(Signal::TERM)?;
         let begin = Instant::now();
         while self.exit_status()?.is_none() {
@@ -304,36 +304,36 @@ impl Server {
     }
 
     /// Ends the server as a crash would.
-    pub fn kill(&mut self) -> Result {
+    pub(crate) fn kill(&mut self) -> Result {
         self.is_up = false;
         self.signal(Signal::KILL)?;
         self.child.wait().map(drop).context(&self.name)
     }
 
     /// Fails with the end of the log output if the process has exited.
-    pub fn check_running(&mut self) -> Result {
+    pub(crate) fn check_running(&mut self) -> Result {
         let Some(status) = self.exit_status()? else { return Ok(()) };
         Err(BenchError::Exited { server: self.name.clone(), status, log: self.log_tail() })
     }
 
     /// Sends a signal. Fails with the end of the log output if the process has exited.
-    pub fn signal(&mut self, signal: Signal) -> Result {
+    pub(crate) fn signal(&mut self, signal: Signal) -> Result {
         self.check_running()?;
         // The child is not reaped yet, so no other process has its id.
         kill_process(Pid::from_child(&self.child), signal).context(&self.name)
     }
 
-    pub fn data_dir(&self) -> PathBuf {
+    pub(crate) fn data_dir(&self) -> PathBuf {
         self.dir.path().join(DATA_DIR)
     }
 
     /// Returns the size on disk of the whole data directory.
-    pub fn data_bytes(&self) -> u64 {
+    pub(crate) fn data_bytes(&self) -> u64 {
         bytes_under(&self.data_dir())
     }
 
     /// Returns the path of the data file: etcd's bbolt file or Cairn's tree file.
-    pub fn data_file(&self) -> Result<PathBuf> {
+    pub(crate) fn data_file(&self) -> Result<PathBuf> {
         let names = ["member/snap/db", "member/engine.db"];
         let dir = self.data_dir();
         let missing = || BenchError::NoDataFile { names: names.join(", "), dir: dir.display().to_string() };
@@ -341,7 +341,7 @@ impl Server {
     }
 
     /// Returns the size on disk of the data file.
-    pub fn data_file_bytes(&self) -> Result<u64> {
+    pub(crate) fn data_file_bytes(&self) -> Result<u64> {
         let path = self.data_file()?;
         Ok(fs::metadata(&path).context(path.display())?.blocks() * BLOCK_BYTES)
     }

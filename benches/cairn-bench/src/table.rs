@@ -13,17 +13,17 @@ use serde::{Serialize, Serializer};
 use serde_json::json;
 
 /// Follows a result that gets no ratio and no verdict.
-pub const UNRELIABLE_MARK: &str = "†";
+pub(crate) const UNRELIABLE_MARK: &str = "†";
 
 /// A table. Its first columns are words, aligned to the left; the others are numbers, aligned to the right.
-pub struct TextTable {
+pub(crate) struct TextTable {
     aligns: Vec<Align>,
     /// The first is the head.
     rows: Vec<Vec<String>>,
 }
 
 impl TextTable {
-    pub fn new(words: usize, head: &[&str]) -> TextTable {
+    pub(crate) fn new(words: usize, head: &[&str]) -> TextTable {
         let align = |column| if column < words { Align::Left } else { Align::Right };
         TextTable {
             aligns: (0..head.len()).map(align).collect(),
@@ -31,12 +31,12 @@ impl TextTable {
         }
     }
 
-    pub fn row(&mut self, cells: Vec<String>) {
+    pub(crate) fn row(&mut self, cells: Vec<String>) {
         assert_eq!(cells.len(), self.rows[0].len(), "cells of a row: {cells:?}");
         self.rows.push(cells);
     }
 
-    pub fn markdown(&self) -> String {
+    pub(crate) fn markdown(&self) -> String {
         table::markdown(&self.aligns, &self.rows[0], &self.rows[1..])
     }
 }
@@ -48,7 +48,7 @@ impl fmt::Display for TextTable {
 }
 
 /// Formats a whole number with commas: `1,234,567`.
-pub fn format_whole(number: f64) -> String {
+pub(crate) fn format_whole(number: f64) -> String {
     if number == f64::INFINITY {
         return number.to_string();
     }
@@ -56,7 +56,7 @@ pub fn format_whole(number: f64) -> String {
 }
 
 /// Formats a number with about three significant digits, without an exponent.
-pub fn format_short(number: f64) -> String {
+pub(crate) fn format_short(number: f64) -> String {
     match number.abs() {
         n if n >= 1000.0 => format_whole(number),
         n if n >= 100.0 => format!("{number:.0}"),
@@ -67,26 +67,26 @@ pub fn format_short(number: f64) -> String {
     }
 }
 
-pub fn as_millis(duration: Duration) -> f64 {
+pub(crate) fn as_millis(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1e3
 }
 
-pub fn as_mib(bytes: u64) -> f64 {
+pub(crate) fn as_mib(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
 }
 
-pub fn format_or_dash(number: Option<f64>) -> String {
+pub(crate) fn format_or_dash(number: Option<f64>) -> String {
     number.map_or_else(|| "-".to_owned(), format_short)
 }
 
 /// Adds [`UNRELIABLE_MARK`] to a result that needs it.
-pub fn marked(figure: String, is_unreliable: bool) -> String {
+pub(crate) fn marked(figure: String, is_unreliable: bool) -> String {
     if is_unreliable { format!("{figure} {UNRELIABLE_MARK}") } else { figure }
 }
 
 /// The median of some numbers, with the lowest and the highest.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize)]
-pub struct RoundSummary {
+pub(crate) struct RoundSummary {
     pub median: f64,
     pub min: f64,
     pub max: f64,
@@ -94,7 +94,7 @@ pub struct RoundSummary {
 
 impl RoundSummary {
     /// Returns the median. `None` for an empty list.
-    pub fn new(numbers: &[f64]) -> Option<RoundSummary> {
+    pub(crate) fn new(numbers: &[f64]) -> Option<RoundSummary> {
         let mut sorted = numbers.to_vec();
         sorted.sort_by(f64::total_cmp);
         let min = *sorted.first()?;
@@ -117,12 +117,12 @@ impl RoundSummary {
     }
 
     /// Returns whether a number is farther from the median than the median is from zero.
-    pub fn is_unreliable(self) -> bool {
+    pub(crate) fn is_unreliable(self) -> bool {
         self.spread().is_some_and(|spread| spread > 1.0)
     }
 
     /// Formats the median with the largest deviation from it, if the numbers differ: `18,234 ±3%`.
-    pub fn format_with_spread(self) -> String {
+    pub(crate) fn format_with_spread(self) -> String {
         let median = format_short(self.median);
         match self.spread() {
             Some(spread) => format!("{median} ±{:.0}%", spread * 100.0),
@@ -132,14 +132,14 @@ impl RoundSummary {
 }
 
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub enum GoalBound {
+pub(crate) enum GoalBound {
     AtLeast(f64),
     AtMost(f64),
 }
 
 /// A result with a target. Printed as `name value target ok|miss`.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Goal {
+pub(crate) struct Goal {
     pub name: String,
     /// `None` if it could not be measured.
     pub value: Option<f64>,
@@ -149,12 +149,12 @@ pub struct Goal {
 }
 
 impl Goal {
-    pub fn is_measured(&self) -> bool {
+    pub(crate) fn is_measured(&self) -> bool {
         self.value.is_some_and(|value| value.is_finite() && value > 0.0)
     }
 
     /// Returns whether the target is met. `None` without a reliable result.
-    pub fn is_met(&self) -> Option<bool> {
+    pub(crate) fn is_met(&self) -> Option<bool> {
         if self.is_unreliable || !self.is_measured() {
             return None;
         }
@@ -165,7 +165,7 @@ impl Goal {
         })
     }
 
-    pub fn status_word(&self) -> &'static str {
+    pub(crate) fn status_word(&self) -> &'static str {
         match self.is_met() {
             Some(true) => "ok",
             None if self.is_unreliable => "unreliable",
@@ -173,7 +173,7 @@ impl Goal {
         }
     }
 
-    pub fn target(&self) -> String {
+    pub(crate) fn target(&self) -> String {
         match self.bound {
             GoalBound::AtLeast(least) => format!(">={least}"),
             GoalBound::AtMost(most) => format!("<={most}"),

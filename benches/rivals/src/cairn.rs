@@ -13,7 +13,7 @@ use cairn_engine::embedded::RevisionStore;
 use crate::store::{BenchResult, Key, Size, Store, disk_bytes};
 use crate::work;
 
-pub struct CairnStore {
+pub(crate) struct CairnStore {
     store: RevisionStore,
     dir: PathBuf,
 }

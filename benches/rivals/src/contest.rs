@@ -29,7 +29,7 @@ const FILL: u64 = 100_000;
 /// How often a large store is reopened.
 const LARGE_REOPENS: usize = 7;
 
-pub fn run(settings: &Settings, rivals: &[Entrant]) -> BenchResult<()> {
+pub(crate) fn run(settings: &Settings, rivals: &[Entrant]) -> BenchResult<()> {
     let target = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/rivals");
     let target = settings.out.clone().unwrap_or(target);
     fs::create_dir_all(&target)?;

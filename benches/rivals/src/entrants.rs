@@ -12,9 +12,9 @@ use crate::cairn::CairnStore;
 use crate::serve::serve;
 use crate::store::{BenchResult, Store};
 
-pub const CAIRN: &str = "cairn";
-pub const LMDB: &str = "lmdb";
-pub const BBOLT: &str = "bbolt";
+pub(crate) const CAIRN: &str = "cairn";
+pub(crate) const LMDB: &str = "lmdb";
+pub(crate) const BBOLT: &str = "bbolt";
 
 /// A store that takes part.
 #[derive(Clone)]
@@ -72,7 +72,7 @@ fn build_bbolt(target: &Path) -> BenchResult<PathBuf> {
 }
 
 /// Runs a worker: answers requests from standard input until its end.
-pub fn work(entrants: &[Entrant], mut args: impl Iterator<Item = String>) -> BenchResult<()> {
+pub(crate) fn work(entrants: &[Entrant], mut args: impl Iterator<Item = String>) -> BenchResult<()> {
     let usage = "a worker needs the name of a store, a directory, and the size of values";
     let name = args.next().ok_or(usage)?;
     let dir = args.next().ok_or(usage)?;

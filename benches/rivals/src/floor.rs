@@ -22,7 +22,7 @@ use crate::work::{Rng, ValuePool, key};
 const FILE_BYTES: u64 = 64 << 20;
 const BLOCK: usize = 4096;
 
-pub struct Floor {
+pub(crate) struct Floor {
     file: File,
     commit: Vec<u8>,
     commits: u64,
@@ -34,7 +34,7 @@ pub struct Floor {
 
 impl Floor {
     /// Makes a floor for the sizes of `settings`, with its file in `dir`.
-    pub fn new(dir: &Path, settings: &Settings) -> BenchResult<Floor> {
+    pub(crate) fn new(dir: &Path, settings: &Settings) -> BenchResult<Floor> {
         let values = ValuePool::new(settings.value_bytes as usize);
         let mut commit = Vec::new();
         for revision in 1..=BATCH {
@@ -61,7 +61,7 @@ impl Floor {
     }
 
     /// Returns the nanoseconds of a commit, divided by its values.
-    pub fn write_ns(&mut self) -> BenchResult<f64> {
+    pub(crate) fn write_ns(&mut self) -> BenchResult<f64> {
         let begin = Instant::now();
         for number in 0..self.commits {
             let sum = crc32fast::hash(&self.commit[8..]);
@@ -77,7 +77,7 @@ impl Floor {
     }
 
     /// Returns the nanoseconds of a read.
-    pub fn read_ns(&self) -> f64 {
+    pub(crate) fn read_ns(&self) -> f64 {
         let begin = Instant::now();
         let mut at = 0;
         for _ in 0..self.reads {

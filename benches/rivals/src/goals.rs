@@ -13,7 +13,7 @@ use crate::settings::Settings;
 /// The reasons for missed goals, by id. A person investigates each and writes one line.
 const REASONS: &str = include_str!("../reasons.tsv");
 
-pub struct Goal {
+pub(crate) struct Goal {
     pub id: &'static str,
     pub what: &'static str,
     at_least: bool,
@@ -22,7 +22,7 @@ pub struct Goal {
     value: fn(&RunResults, &Settings) -> Option<f64>,
 }
 
-pub const GOALS: &[Goal] = &[
+pub(crate) const GOALS: &[Goal] = &[
     Goal {
         id: "insert-floor",
         what: "insert, speed against the floor",
@@ -91,23 +91,23 @@ fn pair(results: &RunResults, measure: Measure, rival: &str) -> Option<f64> {
 }
 
 /// A goal and its measured value.
-pub struct GoalResult {
+pub(crate) struct GoalResult {
     pub goal: &'static Goal,
     /// `None` if it was not measured.
     pub value: Option<f64>,
 }
 
 impl GoalResult {
-    pub fn all(results: &RunResults, settings: &Settings) -> Vec<GoalResult> {
+    pub(crate) fn all(results: &RunResults, settings: &Settings) -> Vec<GoalResult> {
         GOALS.iter().map(|goal| GoalResult { goal, value: (goal.value)(results, settings) }).collect()
     }
 
-    pub fn is_met(&self) -> Option<bool> {
+    pub(crate) fn is_met(&self) -> Option<bool> {
         let Goal { at_least, bound, .. } = *self.goal;
         self.value.map(|value| if at_least { value >= bound } else { value <= bound })
     }
 
-    pub fn word(&self) -> &'static str {
+    pub(crate) fn word(&self) -> &'static str {
         match self.is_met() {
             Some(true) => "ok",
             Some(false) => "miss",
@@ -115,17 +115,17 @@ impl GoalResult {
         }
     }
 
-    pub fn wanted(&self) -> String {
+    pub(crate) fn wanted(&self) -> String {
         let Goal { at_least, bound, unit, .. } = *self.goal;
         format!("{} {bound:.2} {unit}", if at_least { "at least" } else { "at most" })
     }
 
-    pub fn found(&self) -> String {
+    pub(crate) fn found(&self) -> String {
         self.value.map_or("-".to_owned(), |value| format!("{value:.2} {}", self.goal.unit))
     }
 
     /// Returns the reason for a missed goal.
-    pub fn reason(&self) -> Option<&'static str> {
+    pub(crate) fn reason(&self) -> Option<&'static str> {
         if self.is_met() != Some(false) {
             return None;
         }

@@ -16,14 +16,14 @@ use crate::store::{BenchResult, Size};
 
 /// The large store of one entrant.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct LargeStore {
+pub(crate) struct LargeStore {
     pub revisions: u64,
     pub fill_s: f64,
 }
 
 /// Everything that was measured, by name of the store.
 #[derive(Default)]
-pub struct RunResults {
+pub(crate) struct RunResults {
     pub samples: BTreeMap<(String, Measure), Vec<Sample>>,
     pub sizes: BTreeMap<String, Size>,
     /// Milliseconds from the start after kill -9 to the first answer. The flag is true for large stores, and false
@@ -34,23 +34,23 @@ pub struct RunResults {
 }
 
 impl RunResults {
-    pub fn figure(&self, name: &str, measure: Measure) -> Option<SampleSummary> {
+    pub(crate) fn figure(&self, name: &str, measure: Measure) -> Option<SampleSummary> {
         SampleSummary::from_samples(self.samples.get(&(name.to_owned(), measure))?)
     }
 
-    pub fn counted(&self, name: &str, measure: Measure) -> usize {
+    pub(crate) fn counted(&self, name: &str, measure: Measure) -> usize {
         self.samples.get(&(name.to_owned(), measure)).map_or(0, |samples| counted(samples))
     }
 }
 
-pub struct Journal {
+pub(crate) struct Journal {
     file: File,
     pub results: RunResults,
 }
 
 impl Journal {
     /// Continues the run with these settings, or begins a new one.
-    pub fn open(path: &Path, id: &str, fresh: bool) -> BenchResult<Journal> {
+    pub(crate) fn open(path: &Path, id: &str, fresh: bool) -> BenchResult<Journal> {
         let text = match fs::read_to_string(path) {
             Ok(text) if !fresh => text,
             _ => String::new(),
@@ -75,7 +75,7 @@ impl Journal {
         Ok(Journal { file, results })
     }
 
-    pub fn sample(&mut self, name: &str, measure: Measure, sample: Sample) -> BenchResult<()> {
+    pub(crate) fn sample(&mut self, name: &str, measure: Measure, sample: Sample) -> BenchResult<()> {
         let Sample { ns, floor_before_ns, floor_after_ns, commit_p50_us, commit_p99_us } = sample;
         let times =
             [ns, floor_before_ns, floor_after_ns, commit_p50_us, commit_p99_us].map(|x| x.to_string());
@@ -83,19 +83,19 @@ impl Journal {
     }
 
     /// Records that every store has had its turn.
-    pub fn round(&mut self) -> BenchResult<()> {
+    pub(crate) fn round(&mut self) -> BenchResult<()> {
         self.put(&["round"])
     }
 
-    pub fn size(&mut self, name: &str, size: Size) -> BenchResult<()> {
+    pub(crate) fn size(&mut self, name: &str, size: Size) -> BenchResult<()> {
         self.put(&["size", name, &size.data.to_string(), &size.log.to_string()])
     }
 
-    pub fn reopen(&mut self, name: &str, large: bool, ms: f64) -> BenchResult<()> {
+    pub(crate) fn reopen(&mut self, name: &str, large: bool, ms: f64) -> BenchResult<()> {
         self.put(&["reopen", name, if large { "large" } else { "churned" }, &ms.to_string()])
     }
 
-    pub fn large(&mut self, name: &str, large: LargeStore) -> BenchResult<()> {
+    pub(crate) fn large(&mut self, name: &str, large: LargeStore) -> BenchResult<()> {
         self.put(&["large", name, &large.revisions.to_string(), &large.fill_s.to_string()])
     }
 

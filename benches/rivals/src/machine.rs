@@ -10,7 +10,7 @@ use std::path::Path;
 use std::process::Command;
 
 /// Describes in one line the machine, and the file system that holds `dir`.
-pub fn describe(dir: &Path) -> String {
+pub(crate) fn describe(dir: &Path) -> String {
     let cpu = first_value("/proc/cpuinfo", "model name").unwrap_or_else(|| "unknown processor".to_owned());
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let memory = first_value("/proc/meminfo", "MemTotal")
@@ -38,7 +38,7 @@ fn file_system(dir: &Path) -> Option<String> {
 }
 
 /// Returns the commit of the build, with a `+` if there are uncommitted changes.
-pub fn commit() -> String {
+pub(crate) fn commit() -> String {
     let git = |args: &[&str]| {
         let output = Command::new("git").args(args).current_dir(env!("CARGO_MANIFEST_DIR")).output().ok()?;
         Some(String::from_utf8(output.stdout).ok()?.trim().to_owned())
@@ -50,6 +50,6 @@ pub fn commit() -> String {
 }
 
 /// Returns today's date in UTC, as year-month-day.
-pub fn today() -> String {
+pub(crate) fn today() -> String {
     jiff::Timestamp::now().strftime("%F").to_string()
 }

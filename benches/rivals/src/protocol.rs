@@ -12,7 +12,7 @@ use crate::store::{BenchResult, Size};
 
 /// A piece of work for a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Request {
+pub(crate) enum Request {
     /// Open the store, and read revision `newest` unless that is 0.
     Open {
         newest: u64,
@@ -59,7 +59,7 @@ impl fmt::Display for Request {
 }
 
 impl Request {
-    pub fn parse(line: &str) -> BenchResult<Request> {
+    pub(crate) fn parse(line: &str) -> BenchResult<Request> {
         let mut words = line.split_whitespace();
         let verb = words.next().unwrap_or_default();
         let numbers = words.map(str::parse).collect::<Result<Vec<u64>, _>>()?;
@@ -78,14 +78,14 @@ impl Request {
 
 /// The time of a piece of work, and of the commits in it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct WorkTime {
+pub(crate) struct WorkTime {
     pub ns: u64,
     pub commit_p50_ns: u64,
     pub commit_p99_ns: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reply {
+pub(crate) enum Reply {
     Took(WorkTime),
     Size(Size),
     Failed(String),
@@ -93,19 +93,19 @@ pub enum Reply {
 
 impl Reply {
     /// Makes a reply with the time since `begin`.
-    pub fn timed(begin: Instant) -> Reply {
+    pub(crate) fn timed(begin: Instant) -> Reply {
         Reply::Took(WorkTime { ns: begin.elapsed().as_nanos() as u64, ..WorkTime::default() })
     }
 
     /// Sets the total time to the time since `begin`.
-    pub fn timed_since(self, begin: Instant) -> Reply {
+    pub(crate) fn timed_since(self, begin: Instant) -> Reply {
         match self {
             Reply::Took(took) => Reply::Took(WorkTime { ns: begin.elapsed().as_nanos() as u64, ..took }),
             other => other,
         }
     }
 
-    pub fn with_commits(self, mut commits_ns: Vec<u64>) -> Reply {
+    pub(crate) fn with_commits(self, mut commits_ns: Vec<u64>) -> Reply {
         commits_ns.sort_unstable();
         let part = |percent: usize| {
             let at = (commits_ns.len() * percent / 100).min(commits_ns.len().saturating_sub(1));
@@ -119,7 +119,7 @@ impl Reply {
         }
     }
 
-    pub fn parse(line: &str) -> BenchResult<Reply> {
+    pub(crate) fn parse(line: &str) -> BenchResult<Reply> {
         let (verb, rest) = line.split_once(' ').unwrap_or((line, ""));
         if verb == "failed" {
             return Ok(Reply::Failed(rest.to_owned()));

@@ -10,7 +10,7 @@
 
 /// A piece of work that is timed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Measure {
+pub(crate) enum Measure {
     Insert,
     FirstScan,
     Scan,
@@ -20,7 +20,7 @@ pub enum Measure {
 }
 
 impl Measure {
-    pub const ALL: [Measure; 6] = [
+    pub(crate) const ALL: [Measure; 6] = [
         Measure::Insert,
         Measure::FirstScan,
         Measure::Scan,
@@ -29,7 +29,7 @@ impl Measure {
         Measure::Reinsert,
     ];
 
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Measure::Insert => "insert",
             Measure::FirstScan => "first-scan",
@@ -40,7 +40,7 @@ impl Measure {
         }
     }
 
-    pub fn title(self) -> &'static str {
+    pub(crate) fn title(self) -> &'static str {
         match self {
             Measure::Insert => "Insert, 100 a durable commit",
             Measure::FirstScan => "Scan by revision, the first after the inserts",
@@ -51,19 +51,19 @@ impl Measure {
         }
     }
 
-    pub fn parse(name: &str) -> Option<Measure> {
+    pub(crate) fn parse(name: &str) -> Option<Measure> {
         Measure::ALL.into_iter().find(|measure| measure.name() == name)
     }
 
     /// Returns true if the floor of this measure is the durable commit. Otherwise it is the read of memory.
-    pub fn is_write(self) -> bool {
+    pub(crate) fn is_write(self) -> bool {
         matches!(self, Measure::Insert | Measure::Delete | Measure::Reinsert)
     }
 }
 
 /// One measurement for each operation, between its two floors.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub struct Sample {
+pub(crate) struct Sample {
     pub ns: f64,
     pub floor_before_ns: f64,
     pub floor_after_ns: f64,
@@ -79,7 +79,7 @@ impl Sample {
         (self.floor_before_ns + self.floor_after_ns) / 2.0
     }
 
-    pub fn counts(&self) -> bool {
+    pub(crate) fn counts(&self) -> bool {
         let (low, high) = if self.floor_before_ns < self.floor_after_ns {
             (self.floor_before_ns, self.floor_after_ns)
         } else {
@@ -89,14 +89,14 @@ impl Sample {
     }
 
     /// Returns the time as a multiple of the floor.
-    pub fn floors(&self) -> f64 {
+    pub(crate) fn floors(&self) -> f64 {
         self.ns / self.floor_ns()
     }
 }
 
 /// The figure of one store and one measure, from all samples.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub struct SampleSummary {
+pub(crate) struct SampleSummary {
     pub counted: usize,
     pub discarded: usize,
     pub ns: f64,
@@ -111,7 +111,7 @@ pub struct SampleSummary {
 
 impl SampleSummary {
     /// Returns the figure, or `None` if no sample counts.
-    pub fn from_samples(samples: &[Sample]) -> Option<SampleSummary> {
+    pub(crate) fn from_samples(samples: &[Sample]) -> Option<SampleSummary> {
         let counted: Vec<&Sample> = samples.iter().filter(|sample| sample.counts()).collect();
         let all = |from_samples: fn(&Sample) -> f64| {
             counted.iter().map(|sample| from_samples(sample)).collect::<Vec<f64>>()
@@ -130,27 +130,27 @@ impl SampleSummary {
         })
     }
 
-    pub fn per_second(&self) -> f64 {
+    pub(crate) fn per_second(&self) -> f64 {
         1e9 / self.ns
     }
 
     /// Returns how many times faster this is than `other`.
-    pub fn speed_against(&self, other: &SampleSummary) -> f64 {
+    pub(crate) fn speed_against(&self, other: &SampleSummary) -> f64 {
         other.floors / self.floors
     }
 
     /// Returns half the distance between the fastest and the slowest sample, in percent of the median.
-    pub fn spread_percent(&self) -> f64 {
+    pub(crate) fn spread_percent(&self) -> f64 {
         (self.floors_max - self.floors_min) / 2.0 / self.floors * 100.0
     }
 }
 
 /// Returns how many of `samples` count.
-pub fn counted(samples: &[Sample]) -> usize {
+pub(crate) fn counted(samples: &[Sample]) -> usize {
     samples.iter().filter(|sample| sample.counts()).count()
 }
 
-pub fn median(mut values: Vec<f64>) -> Option<f64> {
+pub(crate) fn median(mut values: Vec<f64>) -> Option<f64> {
     values.sort_by(f64::total_cmp);
     let middle = values.len() / 2;
     let high = *values.get(middle)?;

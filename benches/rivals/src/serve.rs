@@ -15,7 +15,7 @@ use crate::store::{BenchResult, Store};
 use crate::work::{Rng, ValuePool, key, revision};
 
 /// The first argument of a worker process.
-pub const WORKER: &str = "worker";
+pub(crate) const WORKER: &str = "worker";
 
 /// Serves requests for a store of type `S`.
 pub(crate) fn serve<S: Store>(dir: PathBuf, value_bytes: usize) -> BenchResult<()> {

@@ -18,7 +18,7 @@ use crate::store::BenchResult;
 #[derive(Parser, Clone, Debug, PartialEq, Eq)]
 #[command(name = "cargo bench -p cairn-rivals --", version, about, long_about)]
 #[command(after_help = "For the key-value workloads through Database, see `keys --help`.")]
-pub struct Settings {
+pub(crate) struct Settings {
     /// Small sizes, for a minute: shows whether everything runs, not how fast
     #[arg(long)]
     pub quick: bool,
@@ -61,14 +61,14 @@ pub struct Settings {
 }
 
 /// Puts in each commit, then deletes in each.
-pub const BATCH: u64 = 100;
-pub const DELETE_BATCH: u64 = 1000;
+pub(crate) const BATCH: u64 = 100;
+pub(crate) const DELETE_BATCH: u64 = 1000;
 
 /// Least number of revisions, even with large values.
 const KEYS_MIN: u64 = 2000;
 
 impl Settings {
-    pub fn from_command_line() -> BenchResult<Settings> {
+    pub(crate) fn from_command_line() -> BenchResult<Settings> {
         let settings = Settings::parse();
         if settings.keys() < 20 || settings.keys() % 20 != 0 {
             return Err(
@@ -82,62 +82,62 @@ impl Settings {
         set.unwrap_or(if self.quick { quick } else { full })
     }
 
-    pub fn keys(&self) -> u64 {
+    pub(crate) fn keys(&self) -> u64 {
         let full = (256 << 20) / self.value_bytes;
         let quick = (32 << 20) / self.value_bytes;
         let whole = |keys: u64| (keys / 1000 * 1000).max(KEYS_MIN);
         self.either(self.keys, whole(full.min(500_000)), whole(quick.min(40_000)))
     }
 
-    pub fn rounds(&self) -> usize {
+    pub(crate) fn rounds(&self) -> usize {
         self.either(self.rounds, 7, 3)
     }
 
-    pub fn rounds_max(&self) -> usize {
+    pub(crate) fn rounds_max(&self) -> usize {
         self.rounds_max.unwrap_or(2 * self.rounds()).max(self.rounds())
     }
 
-    pub fn idle_s(&self) -> u64 {
+    pub(crate) fn idle_s(&self) -> u64 {
         self.either(self.idle_s, 125, 5)
     }
 
-    pub fn large(&self) -> u64 {
+    pub(crate) fn large(&self) -> u64 {
         self.either(self.large, 10_000_000, 100_000)
     }
 
     /// Returns the number of random reads in one round.
-    pub fn reads(&self) -> u64 {
+    pub(crate) fn reads(&self) -> u64 {
         if self.quick { 50_000 } else { 300_000 }
     }
 
     /// Returns the number of commits in one measurement of the floor.
-    pub fn floor_commits(&self) -> u64 {
+    pub(crate) fn floor_commits(&self) -> u64 {
         if self.quick { (self.keys() / BATCH).min(200) } else { 500 }
     }
 
     /// Returns the number of memory reads in one measurement of the floor, and the size of the memory, which equals
     /// the size of the stored data.
-    pub fn floor_reads(&self) -> (u64, u64) {
+    pub(crate) fn floor_reads(&self) -> (u64, u64) {
         let bytes = self.keys() * self.value_bytes;
         (if self.quick { 300_000 } else { 2_000_000 }, bytes.clamp(1 << 20, 256 << 20))
     }
 
     /// Returns how many revisions are inserted before a store is killed.
-    pub fn tail(&self) -> u64 {
+    pub(crate) fn tail(&self) -> u64 {
         (self.keys() / 2).min(20_000)
     }
 
-    pub fn values_live(&self) -> u64 {
+    pub(crate) fn values_live(&self) -> u64 {
         self.keys() / 10 + self.keys() / 2
     }
 
     /// Returns the bytes of keys and values that remain after the churn.
-    pub fn live_bytes(&self) -> u64 {
+    pub(crate) fn live_bytes(&self) -> u64 {
         self.values_live() * (16 + self.value_bytes)
     }
 
     /// Returns a text with all settings that affect the figures.
-    pub fn id(&self) -> String {
+    pub(crate) fn id(&self) -> String {
         let only = self.only.join("+");
         format!(
             "keys {} value {} rounds {} idle {} large {} in {} s of {only:?} quick {}",

@@ -13,26 +13,26 @@ use cairn_engine::random::SplitMix;
 const POOL_BYTES: usize = 1 << 20;
 
 /// Values of one size.
-pub struct ValuePool {
+pub(crate) struct ValuePool {
     pool: Vec<u8>,
     bytes: usize,
 }
 
 impl ValuePool {
-    pub fn new(bytes: usize) -> ValuePool {
+    pub(crate) fn new(bytes: usize) -> ValuePool {
         let mut rng = Rng::new(1);
         let pool = (0..(POOL_BYTES + bytes).div_ceil(8)).flat_map(|_| rng.next().to_le_bytes()).collect();
         ValuePool { pool, bytes }
     }
 
     /// Returns the value of `revision`.
-    pub fn value(&self, revision: u64) -> &[u8] {
+    pub(crate) fn value(&self, revision: u64) -> &[u8] {
         let at = revision.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (64 - POOL_BYTES.trailing_zeros());
         &self.pool[at as usize..][..self.bytes]
     }
 
     /// Returns true if `value` has the length and the first bytes of the value of `revision`.
-    pub fn matches(&self, revision: u64, value: &[u8]) -> bool {
+    pub(crate) fn matches(&self, revision: u64, value: &[u8]) -> bool {
         let head = self.bytes.min(8);
         value.len() == self.bytes && value[..head] == self.value(revision)[..head]
     }
@@ -46,23 +46,23 @@ pub fn key(revision: u64) -> Key {
 }
 
 /// Returns the revision of a key.
-pub fn revision(key: &[u8]) -> Option<u64> {
+pub(crate) fn revision(key: &[u8]) -> Option<u64> {
     key.first_chunk().map(|bytes| u64::from_be_bytes(*bytes))
 }
 
 /// Random numbers, the same in every run.
-pub struct Rng(SplitMix);
+pub(crate) struct Rng(SplitMix);
 
 impl Rng {
-    pub fn new(seed: u64) -> Rng {
+    pub(crate) fn new(seed: u64) -> Rng {
         Rng(SplitMix::new(seed))
     }
 
-    pub fn next(&mut self) -> u64 {
+    pub(crate) fn next(&mut self) -> u64 {
         self.0.next_u64()
     }
 
-    pub fn below(&mut self, end: u64) -> u64 {
+    pub(crate) fn below(&mut self, end: u64) -> u64 {
         ((u128::from(self.next()) * u128::from(end)) >> 64) as u64
     }
 }

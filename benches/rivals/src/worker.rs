@@ -14,7 +14,7 @@ use crate::protocol::{Reply, Request, WorkTime};
 use crate::serve::WORKER;
 use crate::store::{BenchResult, Size};
 
-pub struct Worker {
+pub(crate) struct Worker {
     name: &'static str,
     child: Child,
     stdin: Option<ChildStdin>,
@@ -22,7 +22,7 @@ pub struct Worker {
 }
 
 impl Worker {
-    pub fn start(entrant: &Entrant, dir: &Path, value_bytes: usize) -> BenchResult<Worker> {
+    pub(crate) fn start(entrant: &Entrant, dir: &Path, value_bytes: usize) -> BenchResult<Worker> {
         let program = match &entrant.program {
             Some(program) => program.clone(),
             None => std::env::current_exe()?,
@@ -35,14 +35,14 @@ impl Worker {
         Ok(Worker { name: entrant.name, child, stdin, stdout })
     }
 
-    pub fn took(&mut self, request: Request) -> BenchResult<WorkTime> {
+    pub(crate) fn took(&mut self, request: Request) -> BenchResult<WorkTime> {
         match self.call(request)? {
             Reply::Took(took) => Ok(took),
             other => Err(format!("{}: {request}: {other}", self.name).into()),
         }
     }
 
-    pub fn size(&mut self) -> BenchResult<Size> {
+    pub(crate) fn size(&mut self) -> BenchResult<Size> {
         match self.call(Request::Size)? {
             Reply::Size(size) => Ok(size),
             other => Err(format!("{}: size: {other}", self.name).into()),
@@ -61,7 +61,7 @@ impl Worker {
     }
 
     /// Closes the store in the normal way.
-    pub fn end(mut self) -> BenchResult<()> {
+    pub(crate) fn end(mut self) -> BenchResult<()> {
         self.stdin = None;
         let status = self.child.wait()?;
         if status.success() {
@@ -72,7 +72,7 @@ impl Worker {
     }
 
     /// Ends the process with SIGKILL.
-    pub fn kill(mut self) -> BenchResult<()> {
+    pub(crate) fn kill(mut self) -> BenchResult<()> {
         self.child.kill()?;
         self.child.wait()?;
         Ok(())

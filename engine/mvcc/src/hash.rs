@@ -67,7 +67,7 @@ impl Reader {
 
     /// Begins a hash like [`hash_kv`](Reader::hash_kv), which the caller drives step by step. The scan holds the
     /// compact revision until it is done.
-    pub fn hash_scan(&self, revision: i64) -> Result<HashScan, OpError> {
+    pub(crate) fn hash_scan(&self, revision: i64) -> Result<HashScan, OpError> {
         // Compact(0) leaves a hash for revision 0. Here 0 means the current revision, so that hash must not match.
         if revision != 0
             && let Some(done) = self.shared.hashes.get(revision)
@@ -128,7 +128,7 @@ pub(crate) fn is_any_live(snapshot: &ReaderView<'_>, at: i64) -> Result<bool> {
 }
 
 /// A hash that is being computed.
-pub struct HashScan {
+pub(crate) struct HashScan {
     /// The database to read, or `None` if the hash is already known.
     db: Option<Db>,
     /// Keeps the hashed revisions. `None` if the caller protects them.
@@ -201,7 +201,7 @@ impl HashScan {
     ///
     /// # Errors
     /// [`OpError::Compacted`] if a purge stopped waiting for the scan.
-    pub fn step(&mut self, entries: usize) -> Result<Option<HashDone>, OpError> {
+    pub(crate) fn step(&mut self, entries: usize) -> Result<Option<HashDone>, OpError> {
         let done = self.advance(entries);
         if self.hold.as_ref().is_some_and(|hold| !hold.is_intact()) {
             return Err(OpError::Compacted);

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 
 /// The number of remembered hashes of compactions.
-pub const HASHES_MAX: usize = 10;
+pub(crate) const HASHES_MAX: usize = 10;
 
 /// A hash, and the revisions that it covers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

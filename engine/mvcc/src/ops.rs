@@ -226,7 +226,7 @@ pub struct TxnOp {
 
 impl TxnOp {
     /// Returns whether both lists contain only ranges, on all levels. Such a transaction changes nothing.
-    pub fn is_read_only(&self) -> bool {
+    pub(crate) fn is_read_only(&self) -> bool {
         self.success.iter().chain(&self.failure).all(|op| match op {
             Op::Range(_) => true,
             Op::Txn(txn) => txn.is_read_only(),

@@ -6,7 +6,7 @@
 
 /// How many keys, changes and records a read looks at before it asks for its next turn. This takes about a
 /// millisecond.
-pub const SCANNED_PER_SLICE: u64 = 4096;
+pub(crate) const SCANNED_PER_SLICE: u64 = 4096;
 
 /// Gives long reads their turns.
 pub trait ReadScheduler: Send + Sync {

@@ -93,7 +93,7 @@ impl Reader {
     }
 
     /// Does the same as [`Reader::range_chunk`], and also ends the chunk once its pairs have `bytes_max` bytes.
-    pub fn range_chunk_within(
+    pub(crate) fn range_chunk_within(
         &self,
         stream: &mut RangeStream,
         keys_max: usize,

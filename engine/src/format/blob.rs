@@ -16,10 +16,10 @@ use super::header::{EXTENT_PAGES_MAX, HEADER_BYTES, HeaderKind, PageHeader, page
 use crate::page::{PAGE_BYTES, PageId};
 
 /// Bytes of a [`BlobRef`] on disk.
-pub const BLOB_REF_BYTES: usize = 24;
+pub(crate) const BLOB_REF_BYTES: usize = 24;
 
 /// The maximum number of bytes in one segment.
-pub const SEGMENT_BYTES_MAX: usize = EXTENT_PAGES_MAX as usize * PAGE_BYTES
+pub(crate) const SEGMENT_BYTES_MAX: usize = EXTENT_PAGES_MAX as usize * PAGE_BYTES
     - (HEADER_BYTES + 4 * (EXTENT_PAGES_MAX as usize - 1))
     - BLOB_REF_BYTES;
 
@@ -109,7 +109,7 @@ impl Segment {
 }
 
 /// Returns where the bytes of a segment of `npages` pages begin.
-pub fn segment_bytes_at(npages: u16) -> usize {
+pub(crate) fn segment_bytes_at(npages: u16) -> usize {
     HEADER_BYTES + 4 * (usize::from(npages).saturating_sub(1)) + BLOB_REF_BYTES
 }
 

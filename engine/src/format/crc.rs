@@ -11,7 +11,7 @@ use crc32fast::Hasher;
 use crate::page::PageId;
 
 /// Where the header page stores its own checksum. The checksum does not cover these four bytes.
-pub const HEADER_CRC_AT: usize = 20;
+pub(crate) const HEADER_CRC_AT: usize = 20;
 
 /// Returns the salt, which makes the checksums of equal bytes differ between files, places and checkpoints.
 pub fn salt(uuid: u64, page: PageId, birth: u64) -> u64 {
@@ -30,7 +30,7 @@ pub fn page(salt: u64, bytes: &[u8]) -> u32 {
 ///
 /// # Panics
 /// If `bytes` end before that field does.
-pub fn header_page(salt: u64, bytes: &[u8]) -> u32 {
+pub(crate) fn header_page(salt: u64, bytes: &[u8]) -> u32 {
     let mut hasher = Hasher::new();
     hasher.update(&salt.to_le_bytes());
     hasher.update(&bytes[..HEADER_CRC_AT]);

@@ -17,9 +17,9 @@ use crate::page::{PAGE_BYTES, PageId};
 /// Bytes before the table of page checksums.
 pub const HEADER_BYTES: usize = 64;
 /// The maximum number of pages of one extent: the table of their checksums must fit the first page.
-pub const EXTENT_PAGES_MAX: u16 = 1000;
+pub(crate) const EXTENT_PAGES_MAX: u16 = 1000;
 /// The maximum number of pages of a leaf or branch. A segment of a blob may have [`EXTENT_PAGES_MAX`].
-pub const NODE_PAGES_MAX: u16 = 64;
+pub(crate) const NODE_PAGES_MAX: u16 = 64;
 
 const MAGIC: [u8; 4] = *b"CrnT";
 /// The ends of cells are 4 bytes wide.
@@ -161,25 +161,25 @@ impl PageHeader {
     }
 
     /// Returns true if a node refers to any blob, for a value or for the rest of a key.
-    pub fn has_blobs(&self) -> bool {
+    pub(crate) fn has_blobs(&self) -> bool {
         self.flags & (FLAG_LONG_KEYS | FLAG_BLOBS) != 0
     }
 
     /// Returns the size of the extent.
-    pub fn extent_bytes(&self) -> usize {
+    pub(crate) fn extent_bytes(&self) -> usize {
         usize::from(self.npages) * PAGE_BYTES
     }
 
     /// Returns where the content begins: after the table of checksums.
     #[inline]
-    pub fn body_at(&self) -> usize {
+    pub(crate) fn body_at(&self) -> usize {
         body_at(self.npages)
     }
 }
 
 /// Returns the checksum that the header page states for page `index` of its extent. Pages count from 0, and page 0 is
 /// not in the table.
-pub fn page_crc(first_page: &[u8], index: usize) -> Option<u32> {
+pub(crate) fn page_crc(first_page: &[u8], index: usize) -> Option<u32> {
     let at = HEADER_BYTES + 4 * index.checked_sub(1)?;
     let bytes = first_page.get(at..at + 4)?;
     Some(u32_at(bytes, 0))
@@ -191,7 +191,7 @@ pub fn page_crc(first_page: &[u8], index: usize) -> Option<u32> {
 ///
 /// # Errors
 /// A [`DecodeError`] whose offset counts from the start of the extent.
-pub fn check_extent(
+pub(crate) fn check_extent(
     bytes: &[u8],
     uuid: u64,
     page: PageId,

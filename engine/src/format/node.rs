@@ -24,11 +24,11 @@ use super::header::{
 use crate::page::{NODE_PTR_BYTES, NodePtr, PAGE_BYTES};
 
 /// The longest key that its node stores whole.
-pub const KEY_INLINE_MAX: usize = 1024;
+pub(crate) const KEY_INLINE_MAX: usize = 1024;
 /// The number of bytes that a node stores of a longer key.
-pub const KEY_HEAD_BYTES: usize = 512;
+pub(crate) const KEY_HEAD_BYTES: usize = 512;
 /// The largest value that its leaf stores.
-pub const VALUE_INLINE_MAX: usize = 16 * 1024;
+pub(crate) const VALUE_INLINE_MAX: usize = 16 * 1024;
 
 /// A key as its node stores it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -119,7 +119,7 @@ impl<'a> NodeKeys<'a> {
 
 /// Returns the first eight bytes of a key, filled up with zeros.
 #[inline]
-pub fn key_head(key: &[u8]) -> u64 {
+pub(crate) fn key_head(key: &[u8]) -> u64 {
     if let Some(head) = key.first_chunk() {
         return u64::from_be_bytes(*head);
     }
@@ -310,7 +310,11 @@ impl NodeLayout {
 
     /// Returns the place of value cell `index` of a leaf in the extent. Does not read the cell.
     #[inline]
-    pub fn value_span(&self, bytes: &[u8], index: usize) -> Result<std::ops::Range<usize>, DecodeError> {
+    pub(crate) fn value_span(
+        &self,
+        bytes: &[u8],
+        index: usize,
+    ) -> Result<std::ops::Range<usize>, DecodeError> {
         let (from, to) = self.span(bytes, self.seconds_at, index)?;
         if !self.leaf || from > to || self.values_at + to > self.used {
             return Err(self.bad_end("value end", self.seconds_at, index, to));
@@ -377,7 +381,7 @@ impl NodeLayout {
 
 /// One entry to encode into a node.
 #[derive(Clone, Copy, Debug)]
-pub struct NodeCell<'a> {
+pub(crate) struct NodeCell<'a> {
     /// The key, or its first [`KEY_HEAD_BYTES`] if `tail` holds the rest.
     pub key: &'a [u8],
     pub tail: Option<BlobRef>,

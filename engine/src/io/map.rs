@@ -144,7 +144,7 @@ impl MapView {
     }
 
     /// Hints to the kernel that the range is needed soon. The kernel reads ahead, and reports no errors.
-    pub fn will_need(&self, offset: u64, len: usize) -> io::Result<()> {
+    pub(crate) fn will_need(&self, offset: u64, len: usize) -> io::Result<()> {
         let at = self.0.checked(offset, len);
         let advised = self.0.map.advise_range(Advice::WillNeed, at, len);
         unless_refused(Fallback::Madvise, "madvise", advised)?.ok_or(io::ErrorKind::Unsupported.into())

@@ -287,7 +287,7 @@ pub fn digest(before: u32, of: &StreamHeader, frame: &FrameHeader) -> u32 {
 
 /// Ends a stream: its totals, and the roots, from which the receiver can check every page.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Trailer {
+pub(crate) struct Trailer {
     pub frames: u64,
     pub pages: u64,
     pub digest: u32,
@@ -298,7 +298,7 @@ pub struct Trailer {
 impl Trailer {
     /// # Panics
     /// If the snapshot has more trees than a store can have.
-    pub fn encode(&self, of: &StreamHeader) -> Vec<u8> {
+    pub(crate) fn encode(&self, of: &StreamHeader) -> Vec<u8> {
         assert!(self.roots.len() <= TREES_MAX);
         let mut out = vec![0; TRAILER_BYTES];
         out[0..8].copy_from_slice(TRAILER_MAGIC);
@@ -319,7 +319,7 @@ impl Trailer {
 
     /// # Errors
     /// A [`DecodeError`], also for the trailer of another snapshot.
-    pub fn decode(bytes: &[u8; TRAILER_BYTES], of: &StreamHeader) -> Result<Trailer, DecodeError> {
+    pub(crate) fn decode(bytes: &[u8; TRAILER_BYTES], of: &StreamHeader) -> Result<Trailer, DecodeError> {
         if &bytes[0..8] != TRAILER_MAGIC {
             return Err(DecodeError::new(
                 "magic of a trailer",

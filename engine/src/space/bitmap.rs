@@ -14,14 +14,14 @@
 use crate::page::{PAGE_BYTES, PageId};
 
 /// Pages of a region. Its bitmap page has one bit for each, after the header.
-pub const REGION_PAGES: u64 = ((PAGE_BYTES - HEADER_BYTES) * 8) as u64;
+pub(super) const REGION_PAGES: u64 = ((PAGE_BYTES - HEADER_BYTES) * 8) as u64;
 
 /// Bitmap pages of a region, written in turn.
-pub const COPIES: u64 = 4;
+pub(crate) const COPIES: u64 = 4;
 
 /// The first page that can be allocated. The pages before it are the superblocks, the slots and the first region's
 /// bitmaps.
-pub const FIRST_DATA: u64 = 16;
+pub(crate) const FIRST_DATA: u64 = 16;
 
 const FIRST_REGION_MAPS: u64 = 6;
 /// The offset of the checksum in a bitmap page.

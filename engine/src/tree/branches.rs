@@ -45,7 +45,12 @@ pub(crate) struct LeafAt<'a> {
 
 impl LeafAt<'_> {
     #[inline]
-    pub fn get<S: PageSource>(&self, src: &S, ctx: &TreeContext, key: &[u8]) -> Result<Option<ValueRef>> {
+    pub(crate) fn get<S: PageSource>(
+        &self,
+        src: &S,
+        ctx: &TreeContext,
+        key: &[u8],
+    ) -> Result<Option<ValueRef>> {
         let leaf = Node::open(src, ctx, self.ptr, 0, self.parent_birth)?;
         match leaf.search(src, ctx, key, 0)? {
             Ok(index) => leaf.into_value(src, ctx, index).map(Some),
@@ -56,7 +61,7 @@ impl LeafAt<'_> {
 
 impl BranchCache {
     /// Returns `None` if no remembered branch can lead to the leaf. Every call must pass the same root.
-    pub fn leaf_of<'a, S: PageSource>(
+    pub(crate) fn leaf_of<'a, S: PageSource>(
         &'a self,
         src: &S,
         ctx: &TreeContext,

@@ -38,12 +38,12 @@ pub(super) struct NodeWriter<'w, S: ?Sized, K: ?Sized> {
 }
 
 impl<'w, S: PageSource + ?Sized, K: PageSink + ?Sized> NodeWriter<'w, S, K> {
-    pub fn new(src: &'w S, sink: &'w mut K, ctx: &'w TreeContext) -> Self {
+    pub(super) fn new(src: &'w S, sink: &'w mut K, ctx: &'w TreeContext) -> Self {
         NodeWriter { src, sink, ctx, single: HashMap::new() }
     }
 
     /// Writes the first `count` items as a node and removes them from `items`.
-    pub fn node(&mut self, level: u8, items: &mut ItemQueue, count: usize) -> Result<NodePtr, Error> {
+    pub(super) fn node(&mut self, level: u8, items: &mut ItemQueue, count: usize) -> Result<NodePtr, Error> {
         for index in usize::from(level > 0)..count {
             if items.is_long(index) && items.tail(index).is_none() {
                 let tail = self.blob(&items.key(index)[KEY_HEAD_BYTES..])?;
@@ -62,7 +62,7 @@ impl<'w, S: PageSource + ?Sized, K: PageSink + ?Sized> NodeWriter<'w, S, K> {
     }
 
     /// Writes a value or the tail of a key as a blob.
-    pub fn blob(&mut self, bytes: &[u8]) -> Result<BlobRef, Error> {
+    pub(super) fn blob(&mut self, bytes: &[u8]) -> Result<BlobRef, Error> {
         let too_large = || Error::TooLarge {
             what: "a key or value",
             bytes: bytes.len() as u64,
@@ -83,7 +83,7 @@ impl<'w, S: PageSource + ?Sized, K: PageSink + ?Sized> NodeWriter<'w, S, K> {
     }
 
     /// Adds an entry of a leaf. A large value goes into a blob.
-    pub fn push_entry(
+    pub(crate) fn push_entry(
         &mut self,
         items: &mut ItemQueue,
         key: &[u8],
@@ -107,13 +107,13 @@ impl<'w, S: PageSource + ?Sized, K: PageSink + ?Sized> NodeWriter<'w, S, K> {
         Ok(())
     }
 
-    pub fn release_node(&mut self, ptr: &NodePtr) {
+    pub(crate) fn release_node(&mut self, ptr: &NodePtr) {
         self.single.remove(&ptr.page);
         self.sink.release(ptr.page, ptr.npages.into(), ptr.birth);
     }
 
     /// Releases a blob that a node of birth `parent_birth` held.
-    pub fn release_blob(&mut self, blob: &BlobRef, parent_birth: u64) -> Result<(), Error> {
+    pub(crate) fn release_blob(&mut self, blob: &BlobRef, parent_birth: u64) -> Result<(), Error> {
         let sink = &mut *self.sink;
         walk_blob(self.src, self.ctx, blob, parent_birth, |extent, _| {
             sink.release(extent.head.page, extent.head.npages.into(), extent.head.birth);
@@ -122,7 +122,7 @@ impl<'w, S: PageSource + ?Sized, K: PageSink + ?Sized> NodeWriter<'w, S, K> {
     }
 
     /// Returns the only child of a branch that this build wrote; `None` if it has more.
-    pub fn only_child(&self, branch: &NodePtr) -> Option<NodePtr> {
+    pub(crate) fn only_child(&self, branch: &NodePtr) -> Option<NodePtr> {
         self.single.get(&branch.page).copied()
     }
 
@@ -147,17 +147,17 @@ pub(super) struct NodePacker {
 }
 
 impl NodePacker {
-    pub fn new(level: u8) -> NodePacker {
+    pub(super) fn new(level: u8) -> NodePacker {
         NodePacker { level, items: ItemQueue::new(level), separator: None, nodes: 0 }
     }
 
     /// Returns the size of a single node with all items.
-    pub fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         self.items.node_bytes(self.items.len())
     }
 
     /// Writes full nodes as long as enough items remain to make good nodes too.
-    pub fn write_full<S, K>(
+    pub(crate) fn write_full<S, K>(
         &mut self,
         writer: &mut NodeWriter<'_, S, K>,
         out: &mut ItemQueue,
@@ -186,7 +186,7 @@ impl NodePacker {
     }
 
     /// Writes all remaining items as nodes of similar size, and ends the run.
-    pub fn finish<S, K>(
+    pub(super) fn finish<S, K>(
         &mut self,
         writer: &mut NodeWriter<'_, S, K>,
         out: &mut ItemQueue,

@@ -61,7 +61,7 @@ impl<'c, S: PageSource> CursorEntry<'c, S> {
     ///
     /// # Errors
     /// As [`get`](super::get).
-    pub fn value_into(&self, out: &mut ValueRef) -> Result<(), Error> {
+    pub(crate) fn value_into(&self, out: &mut ValueRef) -> Result<(), Error> {
         self.cursor.leaf()?.value_into(&self.cursor.src, &self.cursor.ctx, self.index, out)
     }
 

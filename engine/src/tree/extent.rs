@@ -84,7 +84,7 @@ pub(super) struct ExtentBuf {
 impl ExtentBuf {
     /// Opens an extent. Checks only its header page.
     #[inline(always)]
-    pub fn open<S>(
+    pub(super) fn open<S>(
         src: &S,
         ctx: &TreeContext,
         want: &ExpectedExtent,
@@ -155,7 +155,7 @@ impl ExtentBuf {
 
     /// Probes all pages with one call, for a caller that will read them all. If that fails, `touch` later finds the
     /// page that cannot be read.
-    pub fn probe<S>(&self, src: &S)
+    pub(super) fn probe<S>(&self, src: &S)
     where
         S: PageSource + ?Sized,
     {
@@ -172,7 +172,7 @@ impl ExtentBuf {
 
     /// Verifies the pages of a part of the extent, unless they are verified already.
     #[inline]
-    pub fn touch<S>(&self, src: &S, ctx: &TreeContext, range: Range<usize>) -> Result<(), Error>
+    pub(crate) fn touch<S>(&self, src: &S, ctx: &TreeContext, range: Range<usize>) -> Result<(), Error>
     where
         S: PageSource + ?Sized,
     {
@@ -233,12 +233,12 @@ impl ExtentBuf {
         Ok(())
     }
 
-    pub fn fault(&self, ctx: &TreeContext, fault: DecodeError) -> Error {
+    pub(super) fn fault(&self, ctx: &TreeContext, fault: DecodeError) -> Error {
         ctx.corrupt(self.head.page, fault)
     }
 
     #[inline]
-    pub fn bytes(&self) -> &[u8] {
+    pub(super) fn bytes(&self) -> &[u8] {
         &self.buf
     }
 }

@@ -49,11 +49,11 @@ struct Item {
 }
 
 impl ItemQueue {
-    pub fn new(level: u8) -> ItemQueue {
+    pub(super) fn new(level: u8) -> ItemQueue {
         ItemQueue { level, arena: Vec::new(), taken: 0, base: NodeSums::default(), items: Vec::new() }
     }
 
-    pub fn level(&self) -> u8 {
+    pub(super) fn level(&self) -> u8 {
         self.level
     }
 
@@ -61,16 +61,16 @@ impl ItemQueue {
         self.level == 0
     }
 
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.items.len()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.items.is_empty()
     }
 
     /// Adds an entry after the others. `tail` is the blob with the rest of a long key, if it is already written.
-    pub fn push(&mut self, key: &[u8], tail: Option<BlobRef>, payload: ItemPayload<'_>) {
+    pub(super) fn push(&mut self, key: &[u8], tail: Option<BlobRef>, payload: ItemPayload<'_>) {
         let at = self.taken + self.arena.len();
         self.arena.extend_from_slice(key);
         self.arena.extend_from_slice(payload.bytes);
@@ -87,53 +87,53 @@ impl ItemQueue {
         self.items.push(Item { at, key_len, value_len, tail, blob, weight, sums });
     }
 
-    pub fn push_child(&mut self, separator: &[u8], tail: Option<BlobRef>, ptr: &NodePtr) {
+    pub(crate) fn push_child(&mut self, separator: &[u8], tail: Option<BlobRef>, ptr: &NodePtr) {
         let payload = ItemPayload { bytes: &ptr.encode(), blob: false, weight: ptr.weight };
         self.push(separator, tail, payload);
     }
 
     /// Returns true if `key` may follow the last item.
-    pub fn ends_below(&self, key: &[u8]) -> bool {
+    pub(crate) fn ends_below(&self, key: &[u8]) -> bool {
         self.len().checked_sub(1).is_none_or(|last| self.key(last) < key)
     }
 
     /// Moves all items of `other` to the end of `self`.
-    pub fn append(&mut self, other: ItemQueue) {
+    pub(super) fn append(&mut self, other: ItemQueue) {
         for index in 0..other.len() {
             self.push(other.key(index), other.tail(index), other.payload(index));
         }
     }
 
-    pub fn key(&self, index: usize) -> &[u8] {
+    pub(super) fn key(&self, index: usize) -> &[u8] {
         let item = &self.items[index];
         &self.arena[item.at - self.taken..][..item.key_len]
     }
 
-    pub fn tail(&self, index: usize) -> Option<BlobRef> {
+    pub(super) fn tail(&self, index: usize) -> Option<BlobRef> {
         self.items[index].tail
     }
 
-    pub fn set_tail(&mut self, index: usize, tail: BlobRef) {
+    pub(crate) fn set_tail(&mut self, index: usize, tail: BlobRef) {
         self.items[index].tail = Some(tail);
     }
 
     /// Returns true if the key needs a tail, written or not.
-    pub fn is_long(&self, index: usize) -> bool {
+    pub(crate) fn is_long(&self, index: usize) -> bool {
         self.items[index].key_len > KEY_INLINE_MAX
     }
 
-    pub fn payload(&self, index: usize) -> ItemPayload<'_> {
+    pub(super) fn payload(&self, index: usize) -> ItemPayload<'_> {
         let item = &self.items[index];
         let bytes = &self.arena[item.at - self.taken + item.key_len..][..item.value_len];
         ItemPayload { bytes, blob: item.blob, weight: item.weight }
     }
 
-    pub fn child(&self, index: usize) -> NodePtr {
+    pub(super) fn child(&self, index: usize) -> NodePtr {
         assert!(!self.is_leaf(), "a leaf has no children");
         NodePtr::decode(self.payload(index).bytes.try_into().expect("push_child wrote a pointer"))
     }
 
-    pub fn pop(&mut self) -> Option<(Vec<u8>, Option<BlobRef>, NodePtr)> {
+    pub(super) fn pop(&mut self) -> Option<(Vec<u8>, Option<BlobRef>, NodePtr)> {
         let last = self.len().checked_sub(1)?;
         let popped = (self.key(last).to_vec(), self.tail(last), self.child(last));
         let item = self.items.pop()?;
@@ -142,7 +142,7 @@ impl ItemQueue {
     }
 
     /// Returns the size of a node with the first `count` items.
-    pub fn node_bytes(&self, count: usize) -> usize {
+    pub(super) fn node_bytes(&self, count: usize) -> usize {
         let Some(last) = count.checked_sub(1) else { return 0 };
         let end = &self.items[last].sums;
         let base = &self.base;
@@ -161,7 +161,7 @@ impl ItemQueue {
     }
 
     /// Returns true if a leaf with the first `count` items has many times more bytes of keys than of values.
-    pub fn is_mostly_keys(&self, count: usize) -> bool {
+    pub(crate) fn is_mostly_keys(&self, count: usize) -> bool {
         let Some(last) = count.checked_sub(1) else { return false };
         let sums = &self.items[last].sums;
         let key_bytes = (sums.keys - self.base.keys).saturating_sub(count * self.prefix_len(count));
@@ -170,7 +170,7 @@ impl ItemQueue {
     }
 
     /// Returns the largest number of items whose node has at most `bytes`, but at least `least`.
-    pub fn fitting(&self, bytes: usize, least: usize) -> usize {
+    pub(super) fn fitting(&self, bytes: usize, least: usize) -> usize {
         let mut fits = least.min(self.len());
         let mut over = self.len() + 1;
         while over - fits > 1 {
@@ -180,12 +180,12 @@ impl ItemQueue {
         fits
     }
 
-    pub fn weight(&self, count: usize) -> u64 {
+    pub(super) fn weight(&self, count: usize) -> u64 {
         self.items[..count].iter().fold(0, |sum, item| sum.saturating_add(item.weight))
     }
 
     /// Encodes a node with the first `count` items. The tails of long keys must be written already.
-    pub fn encode(&self, tree: u8, level: u8, count: usize) -> Vec<u8> {
+    pub(super) fn encode(&self, tree: u8, level: u8, count: usize) -> Vec<u8> {
         let prefix = if self.is_leaf() || count > 1 {
             let first = usize::from(!self.is_leaf());
             &self.key(first)[..self.prefix_len(count)]
@@ -206,7 +206,7 @@ impl ItemQueue {
     }
 
     /// Removes the first `count` items.
-    pub fn drop_front(&mut self, count: usize) {
+    pub(crate) fn drop_front(&mut self, count: usize) {
         let Some(last) = count.checked_sub(1) else { return };
         self.base = self.items[last].sums;
         let start = self.items.get(count).map_or(self.taken + self.arena.len(), |next| next.at);

@@ -168,7 +168,7 @@ pub(super) struct Node {
 impl Node {
     /// It is inlined, so that a point read does not copy the node from one stack frame to the next.
     #[inline(always)]
-    pub fn open<S>(
+    pub(super) fn open<S>(
         src: &S,
         ctx: &TreeContext,
         ptr: &NodePtr,
@@ -189,34 +189,34 @@ impl Node {
     }
 
     #[inline]
-    pub fn count(&self) -> usize {
+    pub(super) fn count(&self) -> usize {
         self.layout.count()
     }
 
-    pub fn level(&self) -> u8 {
+    pub(super) fn level(&self) -> u8 {
         self.extent.head.level
     }
 
-    pub fn birth(&self) -> u64 {
+    pub(super) fn birth(&self) -> u64 {
         self.extent.head.birth
     }
 
-    pub fn extent(&self) -> &ExtentBuf {
+    pub(super) fn extent(&self) -> &ExtentBuf {
         &self.extent
     }
 
-    pub fn layout(&self) -> &NodeLayout {
+    pub(super) fn layout(&self) -> &NodeLayout {
         &self.layout
     }
 
     #[inline]
-    pub fn child(&self, ctx: &TreeContext, index: usize) -> Result<NodePtr, Error> {
+    pub(super) fn child(&self, ctx: &TreeContext, index: usize) -> Result<NodePtr, Error> {
         self.layout.child(self.extent.bytes(), index).map_err(|fault| self.extent.fault(ctx, fault))
     }
 
     /// Begins to load the first of these children if it is not in memory, and then one more for each of the `passed`
     /// nodes that the walk has behind it. So a walk reads at most twice what it needs.
-    pub fn read_children_ahead<S>(
+    pub(crate) fn read_children_ahead<S>(
         &self,
         src: &S,
         ctx: &TreeContext,
@@ -237,7 +237,7 @@ impl Node {
     }
 
     /// Returns what the node stores for the value: the value's place, or its blob reference.
-    pub fn value_cell<S>(&self, src: &S, ctx: &TreeContext, index: usize) -> Result<ValueCell, Error>
+    pub(crate) fn value_cell<S>(&self, src: &S, ctx: &TreeContext, index: usize) -> Result<ValueCell, Error>
     where
         S: PageSource + ?Sized,
     {
@@ -247,7 +247,7 @@ impl Node {
         self.layout.value_at(self.extent.bytes(), index, span).map_err(fault)
     }
 
-    pub fn value<S>(&self, src: &S, ctx: &TreeContext, index: usize) -> Result<ValueRef, Error>
+    pub(super) fn value<S>(&self, src: &S, ctx: &TreeContext, index: usize) -> Result<ValueRef, Error>
     where
         S: PageSource + ?Sized,
     {
@@ -259,7 +259,7 @@ impl Node {
 
     /// Does the same as [`Node::value`], for a caller that no longer needs the node.
     #[inline]
-    pub fn into_value<S>(self, src: &S, ctx: &TreeContext, index: usize) -> Result<ValueRef, Error>
+    pub(crate) fn into_value<S>(self, src: &S, ctx: &TreeContext, index: usize) -> Result<ValueRef, Error>
     where
         S: PageSource + ?Sized,
     {
@@ -271,7 +271,7 @@ impl Node {
 
     /// Does the same as [`Node::value`], but writes into `out`. This is cheap if `out` already holds a value of this
     /// node.
-    pub fn value_into<S>(
+    pub(crate) fn value_into<S>(
         &self,
         src: &S,
         ctx: &TreeContext,
@@ -293,7 +293,7 @@ impl Node {
     }
 
     /// Writes the whole key `index` into `out`. The first key of a branch is empty.
-    pub fn full_key<S>(
+    pub(crate) fn full_key<S>(
         &self,
         src: &S,
         ctx: &TreeContext,
@@ -318,13 +318,13 @@ impl Node {
     }
 
     /// Returns the blob with the rest of key `index`, if the key is long.
-    pub fn key_tail(&self, ctx: &TreeContext, index: usize) -> Result<Option<BlobRef>, Error> {
+    pub(crate) fn key_tail(&self, ctx: &TreeContext, index: usize) -> Result<Option<BlobRef>, Error> {
         let cell = self.layout.key(self.extent.bytes(), index);
         cell.map(|cell| cell.tail).map_err(|fault| self.extent.fault(ctx, fault))
     }
 
     /// Returns the child that covers `key`.
-    pub fn child_index<S>(&self, src: &S, ctx: &TreeContext, key: &[u8]) -> Result<usize, Error>
+    pub(crate) fn child_index<S>(&self, src: &S, ctx: &TreeContext, key: &[u8]) -> Result<usize, Error>
     where
         S: PageSource + ?Sized,
     {
@@ -336,7 +336,7 @@ impl Node {
 
     /// Searches for `key` among the entries from `first` on. Returns `Ok` with its index, or `Err` with the index
     /// where it would be.
-    pub fn search<S>(
+    pub(super) fn search<S>(
         &self,
         src: &S,
         ctx: &TreeContext,

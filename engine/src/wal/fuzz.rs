@@ -21,7 +21,7 @@ pub const MEMBER_ID: u64 = 1;
 const PLACE: (u64, u64) = (0x5a17, BLOCK);
 
 /// Decodes the header block of a segment. Returns true if it is valid.
-pub fn segment_header(input: &[u8]) -> bool {
+pub(crate) fn segment_header(input: &[u8]) -> bool {
     match SegmentHeader::decode(Path::new("fuzz"), input) {
         Ok(_) => true,
         Err(Error::Corrupt(_) | Error::Format(_)) => false,
@@ -43,7 +43,7 @@ pub fn batch(input: &[u8]) -> bool {
 }
 
 /// Corrects the checksums of a batch, so that [`batch`] gets past them.
-pub fn fix_batch(input: &mut [u8]) {
+pub(crate) fn fix_batch(input: &mut [u8]) {
     if input.len() < BATCH_HEADER_BYTES {
         return;
     }
@@ -54,7 +54,7 @@ pub fn fix_batch(input: &mut [u8]) {
 }
 
 /// Returns the first batch of a segment, as an input of [`batch`].
-pub fn first_batch(segment: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn first_batch(segment: &[u8]) -> Option<Vec<u8>> {
     let batch = segment.get(BLOCK_BYTES..)?;
     let end = BATCH_HEADER_BYTES + u32_at(batch.get(..BATCH_HEADER_BYTES)?, 4) as usize;
     let mut input = batch.get(..end)?.to_vec();

@@ -283,7 +283,7 @@ fn new_kinds_of_values_get_a_new_dictionary_and_the_same_kind_does_not() {
 }
 
 #[test]
-pub fn a_dictionary_stays_for_its_last_value_and_goes_with_it() {
+pub(super) fn a_dictionary_stays_for_its_last_value_and_goes_with_it() {
     let mut world = World::new();
     world.write(Kind::Family(0), 200);
     world.write(Kind::Family(1), 200);

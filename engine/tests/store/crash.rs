@@ -8,7 +8,7 @@ use crate::store::model::runs;
 use crate::store::pair::{History, Pair};
 
 /// Scripts for the lives of a member. Each exercises something else.
-pub const SCRIPTS: &[&str] = &[
+pub(super) const SCRIPTS: &[&str] = &[
     "w3 c w2 c w2 c w2 c w2 c r",
     "w4 c r w4 c r w4 c r w3 y r w2 c r w1 c r w2",
     "w6 f s w4 f w2 s r w3 f s w3 f s y r w2 f s",
@@ -27,7 +27,7 @@ pub const SCRIPTS: &[&str] = &[
 ];
 
 /// Runs one script and checks all its images.
-pub fn explore(explorer: &mut Explorer, seed: u64, script: &str) -> Result<(), ImageFailure> {
+pub(super) fn explore(explorer: &mut Explorer, seed: u64, script: &str) -> Result<(), ImageFailure> {
     let history = History::new(seed, 60);
     let purges = script.contains('p');
     explorer.check_crashes(
@@ -41,7 +41,11 @@ pub fn explore(explorer: &mut Explorer, seed: u64, script: &str) -> Result<(), I
 }
 
 /// Runs one script. In each of its images the newest slot is damaged too.
-pub fn explore_with_a_bad_slot(explorer: &mut Explorer, seed: u64, script: &str) -> Result<(), ImageFailure> {
+pub(super) fn explore_with_a_bad_slot(
+    explorer: &mut Explorer,
+    seed: u64,
+    script: &str,
+) -> Result<(), ImageFailure> {
     let history = History::new(seed, 60);
     explorer.check_crashes(
         |disk| {
@@ -52,7 +56,7 @@ pub fn explore_with_a_bad_slot(explorer: &mut Explorer, seed: u64, script: &str)
     )
 }
 
-pub fn limits() -> SearchLimits {
+pub(super) fn limits() -> SearchLimits {
     SearchLimits {
         images_per_point: runs(24, 200) as usize,
         subsets_up_to: 5,

@@ -119,7 +119,7 @@ fn punched(disk: &SimVfs) -> (Db, Model) {
 }
 
 #[test]
-pub fn a_full_disk_shows_before_a_hole_is_written() {
+pub(super) fn a_full_disk_shows_before_a_hole_is_written() {
     let disk = SimVfs::new();
     let (db, mut model) = punched(&disk);
     let stats = db.stats();
@@ -149,7 +149,7 @@ fn a_file_system_without_holes_is_left_alone() {
 }
 
 #[test]
-pub fn after_a_failed_write_every_writing_call_is_refused_and_reading_goes_on() {
+pub(super) fn after_a_failed_write_every_writing_call_is_refused_and_reading_goes_on() {
     for fault in
         [Fault::Write, Fault::ShortWrite, Fault::SyncKeepsCache, Fault::SyncRevertsCache, Fault::SyncOnce]
     {

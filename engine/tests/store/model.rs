@@ -24,16 +24,17 @@ fn odd(_: &[u8], value: &[u8]) -> u64 {
     u64::from(value.first().copied().unwrap_or_default() & 1)
 }
 
-pub const LOG: TreeDef =
+pub(super) const LOG: TreeDef =
     TreeDef { id: 1, name: "log", kind: TreeKind::Append, leaf_pages: 2, weight: of_value };
-pub const MAP: TreeDef = TreeDef { id: 2, name: "map", kind: TreeKind::Ordered, leaf_pages: 1, weight: odd };
-pub const WIDE: TreeDef =
+pub(super) const MAP: TreeDef =
+    TreeDef { id: 2, name: "map", kind: TreeKind::Ordered, leaf_pages: 1, weight: odd };
+pub(super) const WIDE: TreeDef =
     TreeDef { id: 7, name: "wide", kind: TreeKind::Ordered, leaf_pages: 2, weight: of_value };
-pub const SCHEMA: Schema = &[LOG, MAP, WIDE];
-pub const INSTALL: InstallId = InstallId(0x5eed);
+pub(super) const SCHEMA: Schema = &[LOG, MAP, WIDE];
+pub(super) const INSTALL: InstallId = InstallId(0x5eed);
 
 /// Returns options under which a few hundred entries split, merge, grow and tidy.
-pub fn tiny(vfs: Arc<dyn Vfs>) -> Options {
+pub(super) fn tiny(vfs: Arc<dyn Vfs>) -> Options {
     let mut options = Options::default();
     options.vfs = vfs;
     options.map_reserve = 1 << 20;
@@ -50,7 +51,7 @@ pub fn tiny(vfs: Arc<dyn Vfs>) -> Options {
     options
 }
 
-pub fn key(index: u64, sub: u64) -> AppendKey {
+pub(super) fn key(index: u64, sub: u64) -> AppendKey {
     (u128::from(index) << 64 | u128::from(sub)).to_be_bytes()
 }
 
@@ -64,7 +65,7 @@ struct Change {
 
 /// The changes of commit `index`.
 #[derive(Clone, Debug)]
-pub struct Commit {
+pub(super) struct Commit {
     pub index: u64,
     appends: Vec<(AppendKey, Vec<u8>)>,
     changes: Vec<Change>,
@@ -93,7 +94,7 @@ fn map_key(rng: &mut SplitMix) -> Vec<u8> {
 
 impl Commit {
     /// Makes the commit of `index` in the history of `seed`.
-    pub fn new(seed: u64, index: u64, large: bool) -> Commit {
+    pub(super) fn new(seed: u64, index: u64, large: bool) -> Commit {
         let mut rng = SplitMix::new(seed ^ index.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let n = if large { rng.below(30) } else { rng.below(5) };
         let appends = (0..n).map(|sub| (key(index, sub), value(&mut rng))).collect();
@@ -115,7 +116,7 @@ impl Commit {
     }
 
     /// Runs the commit on a store. If `keep` is false, rolls it back instead.
-    pub fn run(&self, db: &Db, keep: bool) -> Result<(), cairn_engine::Error> {
+    pub(super) fn run(&self, db: &Db, keep: bool) -> Result<(), cairn_engine::Error> {
         let mut txn = db.begin()?;
         for (key, value) in &self.appends {
             txn.append(&LOG, *key, Bytes::copy_from_slice(value));
@@ -140,7 +141,7 @@ type Map = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// The expected content of a store.
 #[derive(Clone, Debug, Default)]
-pub struct Model {
+pub(super) struct Model {
     pub applied: u64,
     pub log: Map,
     pub map: Map,
@@ -152,7 +153,7 @@ pub struct Model {
 }
 
 impl Model {
-    pub fn apply(&mut self, commit: &Commit) {
+    pub(super) fn apply(&mut self, commit: &Commit) {
         self.applied = commit.index;
         self.log.extend(commit.appends.iter().map(|(key, value)| (key.to_vec(), value.clone())));
         for change in &commit.changes {
@@ -165,7 +166,7 @@ impl Model {
     }
 
     /// Records that checkpoint `seq` did the waiting purges: their keys must be gone from now on.
-    pub fn purged(&mut self, seq: u64) {
+    pub(super) fn purged(&mut self, seq: u64) {
         let keys = std::mem::take(&mut self.maybe_gone);
         let taken = keys.into_iter().filter_map(|key| self.log.remove_entry(&key)).collect();
         self.gone.push((seq, taken));
@@ -173,7 +174,7 @@ impl Model {
 
     /// Records that the store was opened at checkpoint `seq`. Purges of later checkpoints are undone until the owner
     /// asks for them again.
-    pub fn reopened_at(&mut self, seq: u64) {
+    pub(super) fn reopened_at(&mut self, seq: u64) {
         for (by, entries) in std::mem::take(&mut self.gone) {
             if by > seq {
                 self.maybe_gone.extend(entries.keys().cloned());
@@ -183,7 +184,7 @@ impl Model {
     }
 
     /// Compares all of a view with the model: in both directions, by key, by weight, and by metadata.
-    pub fn check(&self, view: &View, rng: &mut SplitMix) -> Result<(), String> {
+    pub(super) fn check(&self, view: &View, rng: &mut SplitMix) -> Result<(), String> {
         let expected = (self.applied, self.applied * 2);
         if (view.meta().applied_index, view.stamp()) != expected {
             return Err(format!(
@@ -230,7 +231,7 @@ fn text(error: cairn_engine::Error) -> String {
 }
 
 /// Reads a whole tree in both directions.
-pub fn read(view: &View, tree: &TreeDef) -> Result<Map, String> {
+pub(super) fn read(view: &View, tree: &TreeDef) -> Result<Map, String> {
     let mut cursor = view.cursor(tree);
     let mut forward = Vec::new();
     while let Some((key, value)) = cursor.next().map_err(text)? {
@@ -313,17 +314,17 @@ fn check_keys(view: &View, tree: &TreeDef, model: &Map, rng: &mut SplitMix) -> R
     Ok(())
 }
 
-pub fn create(vfs: Arc<dyn Vfs>, dir: &Path) -> Result<Db, cairn_engine::Error> {
+pub(super) fn create(vfs: Arc<dyn Vfs>, dir: &Path) -> Result<Db, cairn_engine::Error> {
     Db::create(dir, SCHEMA, INSTALL, tiny(vfs))
 }
 
 /// Returns the number of runs: `few`, or `many` with `CAIRN_FULL=1`.
-pub fn runs(few: u64, many: u64) -> u64 {
+pub(super) fn runs(few: u64, many: u64) -> u64 {
     if std::env::var_os("CAIRN_FULL").is_some_and(|v| v == "1") { many } else { few }
 }
 
 /// Returns the seeds of a random test. `CAIRN_SEED` repeats a single one.
-pub fn seeds(few: u64, many: u64) -> std::ops::Range<u64> {
+pub(super) fn seeds(few: u64, many: u64) -> std::ops::Range<u64> {
     match std::env::var("CAIRN_SEED").ok().and_then(|seed| seed.parse().ok()) {
         Some(seed) => seed..seed + 1,
         None => 1..1 + runs(few, many),

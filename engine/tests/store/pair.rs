@@ -24,7 +24,7 @@ const LOG_DIR: &str = "/member/wal";
 /// Size of a large entry. A commit with one fills a segment of the log.
 const PADDING_BYTES: usize = 5000;
 
-pub struct Pair {
+pub(super) struct Pair {
     pub db: Db,
     pub wal: Wal,
     seed: u64,
@@ -44,7 +44,7 @@ fn wal_options(disk: &SimVfs, salt_seed: u64) -> WalOptions {
 
 impl Pair {
     /// Creates the log first and the store last, because a store without a log is refused.
-    pub fn create(disk: &SimVfs, seed: u64) -> Result<Pair, Error> {
+    pub(super) fn create(disk: &SimVfs, seed: u64) -> Result<Pair, Error> {
         disk.submit(1);
         let base = LogBase { index: 0, term: 0, install: INSTALL };
         let wal = if Wal::exists(disk, Path::new(LOG_DIR))? {
@@ -60,7 +60,7 @@ impl Pair {
     }
 
     /// Opens both and replays the entries of the log that the store lacks.
-    pub fn open(disk: &SimVfs, seed: u64, salt_seed: u64) -> Result<Pair, String> {
+    pub(super) fn open(disk: &SimVfs, seed: u64, salt_seed: u64) -> Result<Pair, String> {
         let text = |error: Error| error.to_string();
         let mut options = tiny(Arc::new(disk.clone()));
         options.lazy_space_map = salt_seed % 2 == 1;
@@ -94,7 +94,7 @@ impl Pair {
     }
 
     /// Makes one commit and acknowledges it.
-    pub fn write(&mut self, disk: &SimVfs, padding: usize) -> Result<(), Error> {
+    pub(super) fn write(&mut self, disk: &SimVfs, padding: usize) -> Result<(), Error> {
         let index = self.last + 1;
         disk.submit(index + 1);
         let mut data = index.to_le_bytes().to_vec();
@@ -124,7 +124,7 @@ impl Pair {
     /// checkpoint, `f` freezes, `s` does one step of a checkpoint, `y` confirms, `p` purges half of the log tree, `t`
     /// tidies, `h` cuts the free tail, `d` does one step towards a smaller file, `u` punches free space, `r` releases
     /// the log, `e` repeats the newest checkpoint, `o` opens both again.
-    pub fn run(mut self, disk: &SimVfs, script: &str) -> Result<Pair, Error> {
+    pub(super) fn run(mut self, disk: &SimVfs, script: &str) -> Result<Pair, Error> {
         for (nth, word) in script.split_whitespace().enumerate() {
             let (what, times) = word.split_at(1);
             for _ in 0..times.parse().unwrap_or(1) {
@@ -205,13 +205,13 @@ impl Pair {
 }
 
 /// The expected model after each commit.
-pub struct History {
+pub(super) struct History {
     pub seed: u64,
     models: Vec<Model>,
 }
 
 impl History {
-    pub fn new(seed: u64, commits: u64) -> History {
+    pub(super) fn new(seed: u64, commits: u64) -> History {
         let mut model = Model::default();
         let mut models = vec![model.clone()];
         for index in 1..=commits {
@@ -223,7 +223,13 @@ impl History {
 
     /// Opens a crash image and compares it with the model. Then continues as a member would, so that a second crash
     /// can hit that too.
-    pub fn check(&self, disk: &SimVfs, acked: u64, submitted: u64, purges: bool) -> Result<(), String> {
+    pub(super) fn check(
+        &self,
+        disk: &SimVfs,
+        acked: u64,
+        submitted: u64,
+        purges: bool,
+    ) -> Result<(), String> {
         let text = |error: Error| error.to_string();
         if !disk.exists(&Path::new(DIR).join("engine.db")).map_err(|e| e.to_string())? {
             if acked > 0 {
@@ -252,7 +258,12 @@ impl History {
     }
 
     /// Does the same as [`check`](History::check) after damaging the newest slot of the image.
-    pub fn check_with_a_bad_slot(&self, disk: &SimVfs, acked: u64, submitted: u64) -> Result<(), String> {
+    pub(super) fn check_with_a_bad_slot(
+        &self,
+        disk: &SimVfs,
+        acked: u64,
+        submitted: u64,
+    ) -> Result<(), String> {
         let path = Path::new(DIR).join("engine.db");
         let Ok(mut bytes) = disk.contents(&path) else { return Ok(()) };
         let newest = slot::positions()

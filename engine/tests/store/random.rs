@@ -318,7 +318,7 @@ impl Run {
 }
 
 /// Runs one history and checks after every step. Returns how often each operation was done.
-pub fn history(seed: u64, steps: u64) -> BTreeMap<&'static str, u64> {
+pub(super) fn history(seed: u64, steps: u64) -> BTreeMap<&'static str, u64> {
     let mut run = Run::new(seed);
     for step in 0..steps {
         let what = run.step();

@@ -217,7 +217,7 @@ fn a_page_of_another_file_is_taken_nowhere() {
 
 /// A root of the newest checkpoint was misread once, so that checkpoint is refused. It must stay refused even if the
 /// power fails before the next checkpoint and the root reads well again.
-pub fn a_refused_slot_stays_refused(explorer: &mut Explorer) -> Result<(), ImageFailure> {
+pub(super) fn a_refused_slot_stays_refused(explorer: &mut Explorer) -> Result<(), ImageFailure> {
     let (bytes, models) = rotten_base();
     let root = root_of(&bytes, CHECKPOINTS, 1);
     let mut misread = bytes.clone();

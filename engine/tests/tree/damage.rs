@@ -150,7 +150,7 @@ fn with_history(seed: u64, uuid: u64) -> (Tree, Vec<Vec<u8>>) {
 
 #[test]
 #[ignore = "slow: `cargo xtask test` runs it"]
-pub fn every_flipped_byte_is_found_or_does_not_matter() {
+pub(super) fn every_flipped_byte_is_found_or_does_not_matter() {
     let mut rng = Rng::new(seed("flips", 4711));
     let mut tree = every_kind(1);
     if full() {
@@ -190,7 +190,7 @@ pub fn every_flipped_byte_is_found_or_does_not_matter() {
 }
 
 #[test]
-pub fn pages_zeroed_swapped_stale_foreign_or_torn_are_found() {
+pub(super) fn pages_zeroed_swapped_stale_foreign_or_torn_are_found() {
     let seed = seed("damaged pages", 1234);
     let cases = if full() { PAGE_CASES_FULL } else { PAGE_CASES };
     let per_tree = 1000;

@@ -21,48 +21,48 @@ use cairn_engine::{Corruption, Error};
 /// The first page that a tree may use, as in a real file.
 const FIRST_PAGE: u64 = 16;
 
-pub type Model = BTreeMap<Vec<u8>, Vec<u8>>;
+pub(super) type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// SplitMix64: random enough for tests, and the same on every machine.
 #[derive(Clone)]
-pub struct Rng(SplitMix);
+pub(super) struct Rng(SplitMix);
 
 impl Rng {
-    pub fn new(seed: u64) -> Rng {
+    pub(super) fn new(seed: u64) -> Rng {
         Rng(SplitMix::new(seed))
     }
 
-    pub fn next(&mut self) -> u64 {
+    pub(super) fn next(&mut self) -> u64 {
         self.0.next_u64()
     }
 
-    pub fn below(&mut self, end: u64) -> u64 {
+    pub(super) fn below(&mut self, end: u64) -> u64 {
         self.next() % end.max(1)
     }
 
-    pub fn one_in(&mut self, n: u64) -> bool {
+    pub(super) fn one_in(&mut self, n: u64) -> bool {
         self.below(n) == 0
     }
 
-    pub fn pick<'a, T>(&mut self, from: &'a [T]) -> &'a T {
+    pub(super) fn pick<'a, T>(&mut self, from: &'a [T]) -> &'a T {
         &from[self.below(from.len() as u64) as usize]
     }
 
-    pub fn bytes(&mut self, len: usize) -> Vec<u8> {
+    pub(super) fn bytes(&mut self, len: usize) -> Vec<u8> {
         (0..len).map(|_| self.next() as u8).collect()
     }
 }
 
 /// Returns the seed of this run: `CAIRN_SEED`, or the default of the test. Prints it, so that a failure can be
 /// repeated.
-pub fn seed(test: &str, default: u64) -> u64 {
+pub(super) fn seed(test: &str, default: u64) -> u64 {
     let seed = std::env::var("CAIRN_SEED").ok().and_then(|text| text.parse().ok()).unwrap_or(default);
     println!("{test}: seed {seed} (CAIRN_SEED)");
     seed
 }
 
 /// Returns true if the tests should run with the large numbers.
-pub fn full() -> bool {
+pub(super) fn full() -> bool {
     std::env::var_os("CAIRN_FULL").is_some_and(|value| value == "1")
 }
 
@@ -102,16 +102,16 @@ impl Disk {
 
 /// A tree file in memory. It is both source and sink.
 #[derive(Clone)]
-pub struct MemFile(Rc<RefCell<Disk>>);
+pub(super) struct MemFile(Rc<RefCell<Disk>>);
 
 impl MemFile {
-    pub fn new() -> MemFile {
+    pub(super) fn new() -> MemFile {
         let bytes = vec![0; FIRST_PAGE as usize * PAGE_BYTES];
         MemFile(Rc::new(RefCell::new(Disk { bytes, ..Disk::default() })))
     }
 
     /// Makes a file that is read from a real one, through a map or page by page.
-    pub fn on_disk(mapped: bool) -> MemFile {
+    pub(super) fn on_disk(mapped: bool) -> MemFile {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let file = StdVfs.open(&dir.path().join("tree"), OpenHow::CreateNew).expect("a file");
         let map = if mapped { file.map(1 << 30).expect("a map") } else { None };
@@ -122,12 +122,12 @@ impl MemFile {
     }
 
     /// Begins a build. Its nodes get this birth.
-    pub fn begin(&self, seq: u64) {
+    pub(super) fn begin(&self, seq: u64) {
         self.0.borrow_mut().seq = seq;
     }
 
     /// Frees all released extents and overwrites them, so that a wrong read cannot succeed by luck.
-    pub fn settle(&self) {
+    pub(super) fn settle(&self) {
         let mut disk = self.0.borrow_mut();
         for (first, npages) in std::mem::take(&mut disk.pending) {
             let at = first as usize * PAGE_BYTES;
@@ -138,52 +138,52 @@ impl MemFile {
     }
 
     /// Frees all released extents and leaves their bytes, as a disk would.
-    pub fn reuse(&self) {
+    pub(super) fn reuse(&self) {
         let mut disk = self.0.borrow_mut();
         let released = std::mem::take(&mut disk.pending);
         disk.free.extend(released);
     }
 
     /// Sets whether the source remembers verified pages, as a mapped one does.
-    pub fn remember(&self, remembers: bool) {
+    pub(super) fn remember(&self, remembers: bool) {
         let mut disk = self.0.borrow_mut();
         disk.remembers = remembers;
         disk.verified.clear();
     }
 
     /// Returns the extents read and the pages verified since the last call.
-    pub fn take_counts(&self) -> (u64, u64) {
+    pub(super) fn take_counts(&self) -> (u64, u64) {
         let mut disk = self.0.borrow_mut();
         (std::mem::take(&mut disk.reads), std::mem::take(&mut disk.probed))
     }
 
     /// Returns how often `probe` was called since the last call.
-    pub fn take_probes(&self) -> u64 {
+    pub(super) fn take_probes(&self) -> u64 {
         std::mem::take(&mut self.0.borrow_mut().probes)
     }
 
-    pub fn live(&self) -> BTreeMap<u64, (u32, u64)> {
+    pub(super) fn live(&self) -> BTreeMap<u64, (u32, u64)> {
         self.0.borrow().live.clone()
     }
 
-    pub fn pages(&self) -> u64 {
+    pub(super) fn pages(&self) -> u64 {
         (self.0.borrow().bytes.len() / PAGE_BYTES) as u64
     }
 
     /// Returns the bytes of the whole file.
-    pub fn image(&self) -> Vec<u8> {
+    pub(super) fn image(&self) -> Vec<u8> {
         self.0.borrow().bytes.clone()
     }
 
     /// Flips bits of one byte without the tree's knowledge. Other pages stay remembered as verified.
-    pub fn flip(&self, at: usize, bits: u8) {
+    pub(super) fn flip(&self, at: usize, bits: u8) {
         let mut disk = self.0.borrow_mut();
         disk.bytes[at] ^= bits;
         disk.verified.remove(&((at / PAGE_BYTES) as u64));
     }
 
     /// Changes the bytes without the tree's knowledge.
-    pub fn damage<T>(&self, change: impl FnOnce(&mut Vec<u8>) -> T) -> T {
+    pub(super) fn damage<T>(&self, change: impl FnOnce(&mut Vec<u8>) -> T) -> T {
         let mut disk = self.0.borrow_mut();
         disk.verified.clear();
         change(&mut disk.bytes)
@@ -271,11 +271,11 @@ impl PageSink for MemFile {
     }
 }
 
-pub fn by_first_byte(_: &[u8], value: &[u8]) -> u64 {
+pub(super) fn by_first_byte(_: &[u8], value: &[u8]) -> u64 {
     value.first().map_or(0, |byte| u64::from(*byte % 3))
 }
 
-pub fn ctx(shape: Shape, weight: Weight) -> TreeContext {
+pub(super) fn ctx(shape: Shape, weight: Weight) -> TreeContext {
     TreeContext {
         file: Arc::from(Path::new("test.db")),
         uuid: 0x1122_3344_5566_7788,
@@ -286,7 +286,7 @@ pub fn ctx(shape: Shape, weight: Weight) -> TreeContext {
     }
 }
 
-pub fn weigh(ctx: &TreeContext, key: &[u8], value: &[u8]) -> u64 {
+pub(super) fn weigh(ctx: &TreeContext, key: &[u8], value: &[u8]) -> u64 {
     match ctx.weight {
         Weight::One => 1,
         Weight::Of(weight) => weight(key, value),
@@ -294,7 +294,7 @@ pub fn weigh(ctx: &TreeContext, key: &[u8], value: &[u8]) -> u64 {
 }
 
 /// Reads the whole tree through a cursor.
-pub fn read_all(file: &MemFile, ctx: &TreeContext, root: &TreeRoot) -> Result<Model, Error> {
+pub(super) fn read_all(file: &MemFile, ctx: &TreeContext, root: &TreeRoot) -> Result<Model, Error> {
     let mut cursor = tree::Cursor::new(file, ctx, root);
     let mut found = Model::new();
     while let Some(entry) = cursor.next()? {
@@ -304,7 +304,12 @@ pub fn read_all(file: &MemFile, ctx: &TreeContext, root: &TreeRoot) -> Result<Mo
 }
 
 /// Verifies the tree, and checks that the live extents of the file are exactly the extents that the tree reaches.
-pub fn check_whole(file: &MemFile, ctx: &TreeContext, root: &TreeRoot, model: &Model) -> tree::TreeStats {
+pub(super) fn check_whole(
+    file: &MemFile,
+    ctx: &TreeContext,
+    root: &TreeRoot,
+    model: &Model,
+) -> tree::TreeStats {
     let mut reached = BTreeMap::new();
     let stats = tree::verify(file, ctx, root, &mut |extent| {
         let twice = reached.insert(extent.page.get(), (u32::from(extent.npages), extent.birth));

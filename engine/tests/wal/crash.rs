@@ -20,7 +20,7 @@ const STEPS: u64 = 40;
 const IMAGES_MIN: u64 = 10_000;
 const CAUSES_MIN: u64 = 300;
 
-pub fn runs() -> u64 {
+pub(super) fn runs() -> u64 {
     if std::env::var_os("CAIRN_FULL").is_some() { RUNS_FULL } else { RUNS }
 }
 
@@ -137,7 +137,7 @@ fn install(disk: &SimVfs, wal: &Wal, history: &mut History) -> cairn_engine::Res
     Ok(())
 }
 
-pub fn explore(explorer: &mut Explorer, seed: u64) -> Result<(), ImageFailure> {
+pub(super) fn explore(explorer: &mut Explorer, seed: u64) -> Result<(), ImageFailure> {
     let history = RefCell::new(History::new());
     explorer.check_crashes(
         |disk| random_workload(disk, &history, seed),
@@ -194,7 +194,7 @@ fn scenario(disk: &SimVfs, history: &RefCell<History>) {
     }
 }
 
-pub fn explore_faults(explorer: &mut Explorer) -> Result<u64, ImageFailure> {
+pub(super) fn explore_faults(explorer: &mut Explorer) -> Result<u64, ImageFailure> {
     let history = RefCell::new(History::new());
     explorer.check_faults(
         |disk| scenario(disk, &history),

@@ -78,7 +78,7 @@ fn outcome(disk: &SimVfs, bytes: u64, history: &History, place: &str) -> &'stati
 }
 
 /// Flips the bytes of the newest `files` files one after the other, and counts the outcomes.
-pub fn flip_each(bytes: u64, seal: bool, files: usize) -> BTreeMap<&'static str, u64> {
+pub(super) fn flip_each(bytes: u64, seal: bool, files: usize) -> BTreeMap<&'static str, u64> {
     let (disk, history) = build(bytes, seal);
     let mut rng = SplitMix::new(SEED);
     let mut outcomes = BTreeMap::new();

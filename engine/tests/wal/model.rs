@@ -12,7 +12,7 @@ use crate::wal::script::{BASE, DIR, entry, reopening};
 
 /// The expected log after one step.
 #[derive(Clone, Debug, PartialEq)]
-pub struct State {
+pub(super) struct State {
     pub base: LogBase,
     pub hard: HardState,
     /// Live entries by index.
@@ -23,7 +23,7 @@ pub struct State {
 }
 
 impl State {
-    pub fn new() -> State {
+    pub(super) fn new() -> State {
         State {
             base: BASE,
             hard: HardState::default(),
@@ -33,18 +33,18 @@ impl State {
         }
     }
 
-    pub fn last(&self) -> u64 {
+    pub(super) fn last(&self) -> u64 {
         self.entries.last_key_value().map_or(self.base.index, |(index, _)| *index)
     }
 
-    pub fn term(&self, index: u64) -> u64 {
+    pub(super) fn term(&self, index: u64) -> u64 {
         match self.entries.get(&index) {
             Some(Record::Entry(entry)) => entry.term,
             _ => self.base.term,
         }
     }
 
-    pub fn apply(&mut self, records: &[Record]) {
+    pub(super) fn apply(&mut self, records: &[Record]) {
         for record in records {
             match record {
                 Record::Entry(entry) => {
@@ -60,12 +60,12 @@ impl State {
         }
     }
 
-    pub fn evidence(&self) -> Evidence {
+    pub(super) fn evidence(&self) -> Evidence {
         Evidence { applied_index: self.applied.0, applied_term: self.applied.1, install: self.install }
     }
 
     /// Compares `wal`, which was opened with the hard state `hard`, with this state. Returns the first difference.
-    pub fn differs(&self, wal: &Wal, hard: HardState, evidence: &Evidence) -> Option<String> {
+    pub(super) fn differs(&self, wal: &Wal, hard: HardState, evidence: &Evidence) -> Option<String> {
         let mut expected = self.hard;
         expected.commit = expected.commit.max(evidence.applied_index);
         let (first, last) = (wal.first_index(), wal.last_index());
@@ -96,7 +96,7 @@ impl State {
 
 /// The steps of a run of a log, and the known state after each.
 #[derive(Debug)]
-pub struct History {
+pub(super) struct History {
     /// The state after step n, beginning with step 0.
     pub states: Vec<State>,
     /// The records of each step. Empty for a step that appends nothing.
@@ -104,21 +104,21 @@ pub struct History {
 }
 
 impl History {
-    pub fn new() -> History {
+    pub(super) fn new() -> History {
         History { states: vec![State::new()], steps: vec![Vec::new()] }
     }
 
-    pub fn now(&self) -> &State {
+    pub(super) fn now(&self) -> &State {
         self.states.last().expect("a history has a beginning")
     }
 
-    pub fn step(&mut self, records: Vec<Record>) -> u64 {
+    pub(super) fn step(&mut self, records: Vec<Record>) -> u64 {
         let mut state = self.now().clone();
         state.apply(&records);
         self.push(state, records)
     }
 
-    pub fn push(&mut self, state: State, records: Vec<Record>) -> u64 {
+    pub(super) fn push(&mut self, state: State, records: Vec<Record>) -> u64 {
         self.states.push(state);
         self.steps.push(records);
         self.states.len() as u64 - 1
@@ -126,7 +126,7 @@ impl History {
 
     /// Opens the log on `disk` and finds the step between `acked` and `submitted` that it equals. Then appends the
     /// next step, as a client would that tries again, so that a second crash finds new writes after a recovery.
-    pub fn check(&self, disk: &SimVfs, acked: u64, submitted: u64) -> Result<(), String> {
+    pub(super) fn check(&self, disk: &SimVfs, acked: u64, submitted: u64) -> Result<(), String> {
         let evidence = self.states[acked as usize].evidence();
         if acked == 0 && !Wal::exists(disk, Path::new(DIR)).map_err(|e| e.to_string())? {
             return Ok(());
@@ -164,7 +164,7 @@ impl History {
 
 /// Returns the records of a random append: entries that follow the last one, entries that replace others, or a hard
 /// state.
-pub fn random_records(state: &State, rng: &mut SplitMix) -> Vec<Record> {
+pub(super) fn random_records(state: &State, rng: &mut SplitMix) -> Vec<Record> {
     let last = state.last();
     let mut records = Vec::new();
     let mut term = state.term(last);

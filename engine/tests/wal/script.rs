@@ -27,13 +27,13 @@ use cairn_engine::wal::{Entry, Evidence, HardState, LogBase, Record, Replay, Tai
 use cairn_engine::{Error, InstallId};
 use expect_test::Expect;
 
-pub const DIR: &str = "/wal";
-pub const INSTALL: InstallId = InstallId(7);
-pub const BASE: LogBase = LogBase { index: 0, term: 0, install: INSTALL };
+pub(super) const DIR: &str = "/wal";
+pub(super) const INSTALL: InstallId = InstallId(7);
+pub(super) const BASE: LogBase = LogBase { index: 0, term: 0, install: INSTALL };
 
 /// Makes the segments small, so that they change after a few batches. With an odd seed they do not grow, and released
 /// ones can be recycled.
-pub fn options(disk: &SimVfs, salt_seed: u64) -> WalOptions {
+pub(super) fn options(disk: &SimVfs, salt_seed: u64) -> WalOptions {
     let mut options = WalOptions::new(Arc::new(disk.clone()), 1, salt_seed);
     options.first_segment_bytes = 32 << 10;
     options.segment_bytes = if salt_seed % 2 == 1 { 32 << 10 } else { 64 << 10 };
@@ -44,22 +44,22 @@ pub fn options(disk: &SimVfs, salt_seed: u64) -> WalOptions {
 
 /// Does the same for opening an existing log. Keeps at most a few entries that the tree file already has, so that the
 /// oldest segments are skipped.
-pub fn reopening(disk: &SimVfs, salt_seed: u64) -> WalOptions {
+pub(super) fn reopening(disk: &SimVfs, salt_seed: u64) -> WalOptions {
     let mut options = options(disk, salt_seed);
     options.entries_kept = salt_seed % 4;
     options
 }
 
 /// Returns the data of an entry: bytes that follow from its index, term and size.
-pub fn data(index: u64, term: u64, bytes: usize) -> Bytes {
+pub(super) fn data(index: u64, term: u64, bytes: usize) -> Bytes {
     (0..bytes).map(|i| (index * 31 + term * 7 + i as u64) as u8).collect()
 }
 
-pub fn entry(index: u64, term: u64, bytes: usize) -> Record {
+pub(super) fn entry(index: u64, term: u64, bytes: usize) -> Record {
     Record::Entry(Entry { index, term, kind: (index % 3) as u8, data: data(index, term, bytes) })
 }
 
-pub fn describe(opened: &Result<(Wal, Replay), Error>) -> String {
+pub(super) fn describe(opened: &Result<(Wal, Replay), Error>) -> String {
     match opened {
         Err(error) => format!("refused: {}", error.to_string().split(';').next().unwrap_or_default()),
         Ok((_, replay)) => {
@@ -73,7 +73,7 @@ pub fn describe(opened: &Result<(Wal, Replay), Error>) -> String {
     }
 }
 
-pub fn check(script: &str, expect: Expect) {
+pub(super) fn check(script: &str, expect: Expect) {
     let mut disk = SimVfs::new();
     let mut wal = Some(Wal::create(Path::new(DIR), options(&disk, 0), BASE).expect("a new log"));
     let mut processes = 1;

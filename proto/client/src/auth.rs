@@ -40,7 +40,7 @@ pub enum Credentials {
 
 /// The result of one login.
 #[derive(Clone)]
-pub struct AuthToken {
+pub(crate) struct AuthToken {
     /// `None` if the client has no credentials, or if the cluster has authentication off.
     pub header: Option<HeaderValue>,
     /// Counts the logins.
@@ -48,7 +48,7 @@ pub struct AuthToken {
 }
 
 #[derive(Default)]
-pub struct TokenCache {
+pub(crate) struct TokenCache {
     pub credentials: Credentials,
     state: Mutex<TokenState>,
     login: SingleFlight<Result<AuthToken, Status>>,
@@ -63,12 +63,12 @@ struct TokenState {
 }
 
 impl TokenCache {
-    pub fn new(credentials: Credentials) -> TokenCache {
+    pub(crate) fn new(credentials: Credentials) -> TokenCache {
         TokenCache { credentials, ..TokenCache::default() }
     }
 
     /// Returns the token. If there is none, `log_in` gets one.
-    pub async fn get(
+    pub(crate) async fn get(
         self: &Arc<Self>,
         log_in: impl Fn() -> BoxFuture<'static, Result<Option<String>, Status>>,
     ) -> Result<AuthToken, Status> {
@@ -88,12 +88,12 @@ impl TokenCache {
         }
     }
 
-    pub fn current(&self) -> Option<AuthToken> {
+    pub(crate) fn current(&self) -> Option<AuthToken> {
         let state = self.state.lock();
         if state.recheck_at.is_some_and(|at| at <= Instant::now()) { None } else { state.token.clone() }
     }
 
-    pub fn has_password(&self) -> bool {
+    pub(crate) fn has_password(&self) -> bool {
         matches!(self.credentials, Credentials::Password { .. })
     }
 
@@ -108,7 +108,7 @@ impl TokenCache {
     }
 
     /// Logs in beside the calls, which keep their token until that succeeds. All of them share these logins.
-    pub fn refresh(
+    pub(crate) fn refresh(
         self: &Arc<Self>,
         log_in: impl FnOnce() -> BoxFuture<'static, Result<Option<String>, Status>>,
     ) {
@@ -137,7 +137,7 @@ impl TokenCache {
     }
 
     /// Returns true if an attempt after [`TokenCache::forget`] may fix the error with this text.
-    pub fn can_recover_from(&self, text: &str) -> bool {
+    pub(crate) fn can_recover_from(&self, text: &str) -> bool {
         let text = if text.ends_with(EARLIER_OLD_REVISION) { AUTH_OLD_REVISION.text } else { text };
         let recoverable: &[_] = match self.credentials {
             Credentials::Password { .. } => &[INVALID_AUTH_TOKEN, AUTH_OLD_REVISION, USER_EMPTY],
@@ -152,13 +152,13 @@ impl TokenCache {
     ///
     /// A denial gets one login. Older releases of etcd deny a watch whose token has expired, and a call from before
     /// `auth enable` has only the permissions of its certificate.
-    pub fn should_log_in(&self, text: &str, logins: u32) -> bool {
+    pub(crate) fn should_log_in(&self, text: &str, logins: u32) -> bool {
         let is_first_denial = logins == 0 && self.has_password() && text.ends_with(PERMISSION_DENIED.text);
         is_first_denial || (logins < LOGINS_MAX && self.can_recover_from(text))
     }
 
     /// Makes the next call log in. With `ended`, it does so only if that is still the present token.
-    pub fn forget(&self, ended: Option<&AuthToken>) {
+    pub(crate) fn forget(&self, ended: Option<&AuthToken>) {
         let mut state = self.state.lock();
         if ended.is_none_or(|ended| ended.generation == state.logins) {
             state.token = None;

@@ -427,32 +427,32 @@ impl ConnectionState {
 pub(crate) struct StreamPermit(Arc<Connection>);
 
 impl StreamPermit {
-    pub fn new(connection: Arc<Connection>, has_alternative: bool) -> StreamPermit {
+    pub(crate) fn new(connection: Arc<Connection>, has_alternative: bool) -> StreamPermit {
         connection.shared.streams.fetch_add(1, Relaxed);
         connection.shared.has_alternative.store(has_alternative, Relaxed);
         StreamPermit(connection)
     }
 
-    pub fn connection(&self) -> &Connection {
+    pub(crate) fn connection(&self) -> &Connection {
         &self.0
     }
 
-    pub fn endpoint(&self) -> &Endpoint {
+    pub(crate) fn endpoint(&self) -> &Endpoint {
         &self.0.shared.endpoint
     }
 
     /// Keeps new calls from the connection.
-    pub fn retire(&self) {
+    pub(crate) fn retire(&self) {
         self.0.shared.retired.store(true, Relaxed);
     }
 
     /// Returns false if the member is silent and misses a probe.
-    pub async fn is_responsive(&self) -> bool {
+    pub(crate) async fn is_responsive(&self) -> bool {
         self.0.shared.is_responsive().await
     }
 
     /// Returns a future that ends once the member has missed a probe.
-    pub fn unresponsive(&self) -> impl Future<Output = ()> + Send + use<> {
+    pub(crate) fn unresponsive(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut unresponsive = self.0.shared.unresponsive.subscribe();
         async move {
             // An error means that the connection is gone, which counts too.

@@ -29,7 +29,7 @@ pub(crate) struct ControlPool {
 
 impl ControlPool {
     /// Dials only once it is used.
-    pub fn beside(shared: &Arc<ConnectionPool>) -> ControlPool {
+    pub(crate) fn beside(shared: &Arc<ConnectionPool>) -> ControlPool {
         let options = ConnectionOptions { idle_timeout: Some(IDLE_TIMEOUT), ..shared.options };
         let own = Arc::new(ConnectionPool::new(shared.endpoints(), shared.dialer.clone(), options));
         ControlPool { own, shared: shared.clone() }
@@ -37,7 +37,7 @@ impl ControlPool {
 
     /// Like [`ConnectionPool::acquire`]. The fallback depends on the dials and not on this call, so it also serves
     /// callers that give up early.
-    pub async fn acquire(&self, skipped: &[Endpoint]) -> Result<StreamPermit, TransportError> {
+    pub(crate) async fn acquire(&self, skipped: &[Endpoint]) -> Result<StreamPermit, TransportError> {
         let mut own = pin!(self.own.acquire(skipped));
         loop {
             if let Some(permit) = self.acquire_ready(skipped) {
@@ -52,7 +52,7 @@ impl ControlPool {
     }
 
     /// Like [`ConnectionPool::acquire_ready`].
-    pub fn acquire_ready(&self, skipped: &[Endpoint]) -> Option<StreamPermit> {
+    pub(crate) fn acquire_ready(&self, skipped: &[Endpoint]) -> Option<StreamPermit> {
         self.own.acquire_ready(skipped).or_else(|| {
             let unusable = [skipped, &self.own.endpoints_without_late_dial(DIAL_WAIT)].concat();
             self.shared.acquire_ready(&unusable)

@@ -57,7 +57,7 @@ impl From<AttemptError> for Status {
 }
 
 /// The messages of a call.
-pub struct RequestBody {
+pub(crate) struct RequestBody {
     /// What has been taken from the caller.
     pub taken: Vec<Bytes>,
     /// What a stream may still send.
@@ -65,7 +65,7 @@ pub struct RequestBody {
 }
 
 impl RequestBody {
-    pub async fn new(kind: MethodKind, body: Body) -> Result<RequestBody, Status> {
+    pub(crate) async fn new(kind: MethodKind, body: Body) -> Result<RequestBody, Status> {
         Ok(match kind {
             MethodKind::BidiStream => RequestBody { taken: Vec::new(), rest: Some(body) },
             _ => RequestBody { taken: vec![body.collect().await?.to_bytes()], rest: None },
@@ -129,7 +129,7 @@ async fn pump(mut body: Body, mut stream: SendStream<Bytes>) -> Option<()> {
 }
 
 /// Makes one attempt. A call that `may_move` fails once the member has stopped answering.
-pub async fn attempt(
+pub(crate) async fn attempt(
     permit: StreamPermit,
     head: Request<()>,
     body: &mut RequestBody,

@@ -24,13 +24,13 @@ const REQUEST_BYTES_PER_S_MIN: f64 = 62_500.0;
 const BUFFERED_BYTES_MAX: usize = 4 << 20;
 
 /// Returns the time that requests of this size may need to reach a quorum.
-pub fn sending_time(bytes: usize) -> Duration {
+pub(crate) fn sending_time(bytes: usize) -> Duration {
     Duration::from_secs_f64(bytes.min(BUFFERED_BYTES_MAX) as f64 / REQUEST_BYTES_PER_S_MIN)
 }
 
 /// The measurements of one endpoint. All its connections share them.
 #[derive(Clone, Default)]
-pub struct LinkStats(Arc<Mutex<LinkState>>);
+pub(crate) struct LinkStats(Arc<Mutex<LinkState>>);
 
 #[derive(Default)]
 struct LinkState {
@@ -42,12 +42,12 @@ struct LinkState {
 
 impl LinkStats {
     /// Records the time that a new connection has needed so far. A whole one needs at least two round trips.
-    pub fn record_setup(&self, elapsed: Duration) {
+    pub(crate) fn record_setup(&self, elapsed: Duration) {
         self.0.lock().round_trip = (elapsed / 2).min(ROUND_TRIP_MAX);
     }
 
     /// Records bytes that have reached their receiver.
-    pub fn record_delivery(&self, bytes: usize) {
+    pub(crate) fn record_delivery(&self, bytes: usize) {
         let mut state = self.0.lock();
         state.bytes_since_progress += bytes;
         if state.bytes_since_progress >= PROGRESS_BYTES {
@@ -57,34 +57,34 @@ impl LinkStats {
     }
 
     /// Counts a request as in flight, for as long as the result lives.
-    pub fn begin_request(&self, bytes: usize) -> PendingRequest {
+    pub(crate) fn begin_request(&self, bytes: usize) -> PendingRequest {
         self.0.lock().pending_request_bytes += bytes;
         PendingRequest { link: self.clone(), bytes, sent_at: Instant::now() }
     }
 
-    pub fn round_trip(&self) -> Duration {
+    pub(crate) fn round_trip(&self) -> Duration {
         self.0.lock().round_trip
     }
 
     /// Returns what network latency adds to the cluster's response time.
-    pub fn distance_allowance(&self) -> Duration {
+    pub(crate) fn distance_allowance(&self) -> Duration {
         RESPONSE_ROUND_TRIPS * self.round_trip()
     }
 
     /// Returns the time that the in-flight requests may need.
-    pub fn sending_time(&self) -> Duration {
+    pub(crate) fn sending_time(&self) -> Duration {
         sending_time(self.0.lock().pending_request_bytes)
     }
 
     /// Returns when a wait that began at `start` has seen no progress for `limit`, as far as is known now.
-    pub fn idle_deadline(&self, start: Instant, limit: Duration) -> Instant {
+    pub(crate) fn idle_deadline(&self, start: Instant, limit: Duration) -> Instant {
         let last_progress = self.0.lock().last_progress.map_or(start, |at| at.max(start));
         last_progress + limit + self.distance_allowance() + self.sending_time()
     }
 }
 
 /// A request without a response.
-pub struct PendingRequest {
+pub(crate) struct PendingRequest {
     link: LinkStats,
     bytes: usize,
     sent_at: Instant,
@@ -92,7 +92,7 @@ pub struct PendingRequest {
 
 impl PendingRequest {
     /// Records that the member has accepted the request.
-    pub fn finish(mut self) {
+    pub(crate) fn finish(mut self) {
         self.link.record_delivery(self.bytes);
         let mut state = self.link.0.lock();
         state.pending_request_bytes -= std::mem::take(&mut self.bytes);

@@ -33,7 +33,7 @@ const DIAL_HEAD_START: Duration = Duration::from_millis(300);
 const HANDSHAKE_ROUND_TRIPS: u32 = 4;
 const BALANCED_DIALS_MAX: usize = 8;
 
-pub struct ConnectionPool {
+pub(crate) struct ConnectionPool {
     pub dialer: Arc<dyn Dialer>,
     pub options: ConnectionOptions,
     state: Mutex<PoolState>,
@@ -66,7 +66,7 @@ struct DialFailure {
 }
 
 impl ConnectionPool {
-    pub fn new(
+    pub(crate) fn new(
         endpoints: Vec<Endpoint>,
         dialer: Arc<dyn Dialer>,
         options: ConnectionOptions,
@@ -78,25 +78,25 @@ impl ConnectionPool {
     }
 
     /// Clients begin at different endpoints, so that short ones spread too.
-    pub fn begin_at_random_endpoint(&self) {
+    pub(crate) fn begin_at_random_endpoint(&self) {
         let mut state = self.state.lock();
         state.next_slot = fastrand::usize(..state.slots.len().max(1));
     }
 
-    pub fn options(&self) -> &ConnectionOptions {
+    pub(crate) fn options(&self) -> &ConnectionOptions {
         &self.options
     }
 
-    pub fn endpoints(&self) -> Vec<Endpoint> {
+    pub(crate) fn endpoints(&self) -> Vec<Endpoint> {
         self.state.lock().slots.iter().map(|slot| slot.endpoint.clone()).collect()
     }
 
-    pub fn links(&self) -> Vec<LinkStats> {
+    pub(crate) fn links(&self) -> Vec<LinkStats> {
         self.state.lock().slots.iter().map(|slot| slot.link.clone()).collect()
     }
 
     /// A dial is late after `wait` and what the distance adds. After a failed one, it gets only a head start.
-    pub fn endpoints_without_late_dial(&self, wait: Duration) -> Vec<Endpoint> {
+    pub(crate) fn endpoints_without_late_dial(&self, wait: Duration) -> Vec<Endpoint> {
         let is_late = |slot: &EndpointSlot| match (&slot.dial, &slot.failure) {
             (Some(_), None) => slot.dialled_at.elapsed() >= wait + slot.link.distance_allowance(),
             (Some(_), Some(_)) => slot.dialled_at.elapsed() >= dial_head_start(&slot.link),
@@ -112,13 +112,13 @@ impl ConnectionPool {
     }
 
     /// Returns whether a call could go to another member than its first.
-    pub fn has_alternatives(&self) -> bool {
+    pub(crate) fn has_alternatives(&self) -> bool {
         self.options.is_balanced || self.state.lock().slots.len() > 1
     }
 
     /// Called when a member seems unhealthy. If the only endpoint is balanced, a new connection replaces the present
     /// ones once it is open. In-flight calls continue on theirs.
-    pub fn redial(self: &Arc<Self>) {
+    pub(crate) fn redial(self: &Arc<Self>) {
         let mut state = self.state.lock();
         let [only] = &mut state.slots[..] else { return };
         let is_new = only.connections.iter().any(|connection| connection.age() < REDIAL_INTERVAL);
@@ -130,7 +130,7 @@ impl ConnectionPool {
     }
 
     /// Replaces the endpoints. In-flight calls continue on their connections.
-    pub fn set_endpoints(&self, endpoints: Vec<Endpoint>) {
+    pub(crate) fn set_endpoints(&self, endpoints: Vec<Endpoint>) {
         let mut state = self.state.lock();
         let mut old = std::mem::take(&mut state.slots);
         let slot = |endpoint| match old.iter().position(|slot| slot.endpoint == endpoint) {
@@ -141,7 +141,7 @@ impl ConnectionPool {
     }
 
     /// Returns the most informative reason why an endpoint is not connected.
-    pub fn last_failure(&self) -> Option<TransportError> {
+    pub(crate) fn last_failure(&self) -> Option<TransportError> {
         self.state.lock().last_failure()
     }
 
@@ -149,7 +149,10 @@ impl ConnectionPool {
     ///
     /// # Errors
     /// If each of them has failed a dial since this call began.
-    pub async fn acquire(self: &Arc<Self>, skipped: &[Endpoint]) -> Result<StreamPermit, TransportError> {
+    pub(crate) async fn acquire(
+        self: &Arc<Self>,
+        skipped: &[Endpoint],
+    ) -> Result<StreamPermit, TransportError> {
         let began = Instant::now();
         loop {
             let mut dial_ended = pin!(self.dial_ended.notified());
@@ -162,7 +165,7 @@ impl ConnectionPool {
     }
 
     /// Like [`acquire`](ConnectionPool::acquire), but does not wait for a dial.
-    pub fn acquire_ready(self: &Arc<Self>, skipped: &[Endpoint]) -> Option<StreamPermit> {
+    pub(crate) fn acquire_ready(self: &Arc<Self>, skipped: &[Endpoint]) -> Option<StreamPermit> {
         self.try_acquire(skipped, Instant::now()).ok().flatten()
     }
 

@@ -20,23 +20,23 @@ const MESSAGE_HEAD_BYTES: usize = 5;
 
 /// What the path of a call says about it.
 #[derive(Clone, Copy)]
-pub struct MethodPolicy(Option<Rpc>);
+pub(crate) struct MethodPolicy(Option<Rpc>);
 
 impl MethodPolicy {
-    pub fn for_path(path: &str) -> MethodPolicy {
+    pub(crate) fn for_path(path: &str) -> MethodPolicy {
         MethodPolicy(Rpc::from_path(path))
     }
 
-    pub fn kind(self) -> MethodKind {
+    pub(crate) fn kind(self) -> MethodKind {
         self.0.map_or(MethodKind::BidiStream, |rpc| rpc.method().kind)
     }
 
-    pub fn is_repeatable(self) -> bool {
+    pub(crate) fn is_repeatable(self) -> bool {
         self.0.is_some_and(|rpc| rpc.policy().repeat == Repeat::Always)
     }
 
     /// Returns true for a call that would wait in vain at a member without a leader.
-    pub fn needs_leader(self, body: &[Bytes]) -> bool {
+    pub(crate) fn needs_leader(self, body: &[Bytes]) -> bool {
         let Some(method) = self.0.map(Rpc::method) else { return false };
         // A watch and a keep-alive need one for as long as they last, and their callers open them again.
         if method.kind != MethodKind::Unary {
@@ -56,16 +56,16 @@ impl MethodPolicy {
     }
 }
 
-pub fn decode<M: Message + Default>(body: &Bytes) -> Option<M> {
+pub(crate) fn decode<M: Message + Default>(body: &Bytes) -> Option<M> {
     M::decode(body.get(MESSAGE_HEAD_BYTES..)?).ok()
 }
 
-pub fn is_error(status: &Status, error: WireError) -> bool {
+pub(crate) fn is_error(status: &Status, error: WireError) -> bool {
     status.message() == error.text
 }
 
 /// Returns true if the member has refused the call before it began, and another member may serve it.
-pub fn is_rejection(status: &Status) -> bool {
+pub(crate) fn is_rejection(status: &Status) -> bool {
     [errors::NO_LEADER, errors::NOT_SUPPORTED_FOR_LEARNER, errors::RETRY_NO_CONNECTION]
         .into_iter()
         .any(|error| is_error(status, error))
@@ -73,12 +73,12 @@ pub fn is_rejection(status: &Status) -> bool {
 
 /// Returns true if only this member may be at fault. It may have executed the call: etcd applies some writes that it
 /// refuses for lack of space.
-pub fn may_succeed_elsewhere(status: &Status) -> bool {
+pub(crate) fn may_succeed_elsewhere(status: &Status) -> bool {
     status.code() == Code::Unavailable || is_error(status, errors::NO_SPACE)
 }
 
 /// Returns true if the same request may succeed later. Members end their streams in many ways when they stop.
-pub fn is_transient(status: &Status) -> bool {
+pub(crate) fn is_transient(status: &Status) -> bool {
     use Code::{Aborted, Cancelled, DeadlineExceeded, Internal, Unavailable, Unknown};
     matches!(status.code(), Unavailable | DeadlineExceeded | Aborted | Unknown | Internal | Cancelled)
         || is_error(status, errors::REQUEST_TOO_MANY_REQUESTS)
@@ -87,12 +87,12 @@ pub fn is_transient(status: &Status) -> bool {
 
 /// Returns true if a watch cannot resume, because its revision is compacted or its cluster has gone back. The caller
 /// must read the keys again.
-pub fn is_history_lost(status: &Status) -> bool {
+pub(crate) fn is_history_lost(status: &Status) -> bool {
     status.code() == Code::OutOfRange
 }
 
 /// The text names the user and the rate, and the code also stands for a full disk.
-pub fn is_over_rate_limit(status: &Status) -> bool {
+pub(crate) fn is_over_rate_limit(status: &Status) -> bool {
     status.code() == Code::ResourceExhausted && status.message().contains("\" is over its limit of ")
 }
 
@@ -105,7 +105,7 @@ pub fn outdated_stream_token(cancel_reason: &str) -> Option<Status> {
     reasons.contains(&cancel_reason).then(|| Status::unavailable(text))
 }
 
-pub fn to_status(error: WireError) -> Status {
+pub(crate) fn to_status(error: WireError) -> Status {
     Status::new(Code::from(error.code as i32), error.text)
 }
 

@@ -12,7 +12,7 @@ use futures_util::{
 };
 use parking_lot::Mutex;
 
-pub struct SingleFlight<T>(Mutex<Option<WeakShared<BoxFuture<'static, T>>>>);
+pub(crate) struct SingleFlight<T>(Mutex<Option<WeakShared<BoxFuture<'static, T>>>>);
 
 impl<T> Default for SingleFlight<T> {
     fn default() -> SingleFlight<T> {
@@ -22,7 +22,10 @@ impl<T> Default for SingleFlight<T> {
 
 impl<T: Clone> SingleFlight<T> {
     /// Returns the work that is under way, or else `own`. The flag is true for `own`.
-    pub fn join(&self, own: impl FnOnce() -> BoxFuture<'static, T>) -> (Shared<BoxFuture<'static, T>>, bool) {
+    pub(crate) fn join(
+        &self,
+        own: impl FnOnce() -> BoxFuture<'static, T>,
+    ) -> (Shared<BoxFuture<'static, T>>, bool) {
         let mut current = self.0.lock();
         if let Some(work) =
             current.as_ref().and_then(WeakShared::upgrade).filter(|work| work.peek().is_none())

@@ -26,15 +26,15 @@ const TLS_ALERT: [u8; 2] = [0x15, 0x03];
 
 /// When a socket last received bytes.
 #[derive(Clone)]
-pub struct LastRead(Arc<Mutex<Instant>>);
+pub(crate) struct LastRead(Arc<Mutex<Instant>>);
 
 impl LastRead {
-    pub fn get(&self) -> Instant {
+    pub(crate) fn get(&self) -> Instant {
         *self.0.lock()
     }
 }
 
-pub struct TrackedSocket {
+pub(crate) struct TrackedSocket {
     io: Box<dyn Io>,
     last_read: LastRead,
     link: LinkStats,
@@ -42,7 +42,7 @@ pub struct TrackedSocket {
 }
 
 impl TrackedSocket {
-    pub fn new(io: Box<dyn Io>, link: LinkStats) -> (TrackedSocket, LastRead) {
+    pub(crate) fn new(io: Box<dyn Io>, link: LinkStats) -> (TrackedSocket, LastRead) {
         let last_read = LastRead(Arc::new(Mutex::new(Instant::now())));
         (TrackedSocket { io, last_read: last_read.clone(), link, has_read: false }, last_read)
     }

@@ -17,19 +17,19 @@ use tonic::Status;
 use zeroize::Zeroizing;
 
 #[derive(Clone, Default, Debug)]
-pub struct TlsFiles {
+pub(crate) struct TlsFiles {
     /// Without it, the system's CAs are trusted.
     pub ca: Option<PathBuf>,
     pub certificate_and_key: Option<(PathBuf, PathBuf)>,
 }
 
 impl TlsFiles {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.ca.is_none() && self.certificate_and_key.is_none()
     }
 
     /// Returns a function that reads the files again at each call.
-    pub fn follow(self) -> Result<impl Fn() -> Arc<ClientConfig> + Send + Sync, Status> {
+    pub(crate) fn follow(self) -> Result<impl Fn() -> Arc<ClientConfig> + Send + Sync, Status> {
         let last = Mutex::new(Arc::new(self.load()?));
         Ok(move || {
             // A renewal replaces the key and the certificate one after the other.

@@ -110,7 +110,7 @@ impl ClusterFacts {
     }
 
     /// Returns the certificate that each user has shown last from each address, at any member.
-    pub fn newest_client_certificates(&self) -> Vec<&ShownCertificate> {
+    pub(crate) fn newest_client_certificates(&self) -> Vec<&ShownCertificate> {
         let mut newest = BTreeMap::new();
         for certificate in self.members.iter().flat_map(|member| &member.client_certificates) {
             let known = newest

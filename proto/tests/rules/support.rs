@@ -11,21 +11,21 @@ use prost::Message as _;
 use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 
-pub const WIRE_MD: &str = include_str!("../../../tests/rules/wire.md");
-pub const WIRE_TSV: &str = include_str!("../../../tests/rules/wire.tsv");
+pub(crate) const WIRE_MD: &str = include_str!("../../../tests/rules/wire.md");
+pub(crate) const WIRE_TSV: &str = include_str!("../../../tests/rules/wire.tsv");
 
-pub fn descriptors() -> FileDescriptorSet {
+pub(crate) fn descriptors() -> FileDescriptorSet {
     FileDescriptorSet::decode(cairn_proto::DESCRIPTOR_SET).expect("the build wrote this set")
 }
 
 /// Returns the rows of a page with tabs, without its header line.
-pub fn tsv(page: &'static str) -> impl Iterator<Item = Vec<&'static str>> {
+pub(crate) fn tsv(page: &'static str) -> impl Iterator<Item = Vec<&'static str>> {
     page.lines().skip(1).map(|line| line.split('\t').collect())
 }
 
 /// Returns the lines of `wire.md` under a heading that begins with `heading`, up to the next heading of the same or a
 /// higher level.
-pub fn section(heading: &str) -> impl Iterator<Item = &'static str> + use<> {
+pub(crate) fn section(heading: &str) -> impl Iterator<Item = &'static str> + use<> {
     let level = heading.bytes().take_while(|b| *b == b'#').count();
     let start = WIRE_MD.lines().position(|l| l.starts_with(heading)).expect("the page has this heading");
     WIRE_MD.lines().skip(start + 1).take_while(move |l| {
@@ -35,14 +35,14 @@ pub fn section(heading: &str) -> impl Iterator<Item = &'static str> + use<> {
 }
 
 /// Returns `package.Message.field number type label oneof` for every field of the compiled files.
-pub fn compiled_fields() -> BTreeSet<String> {
+pub(crate) fn compiled_fields() -> BTreeSet<String> {
     let set = descriptors();
     let messages = set.file.iter().flat_map(|f| f.message_type.iter().map(|m| (f.package(), m)));
     messages.flat_map(|(package, m)| m.field.iter().map(move |f| describe(package, m, f))).collect()
 }
 
 /// Returns `package.Message` for every message of the compiled files.
-pub fn compiled_messages() -> BTreeSet<String> {
+pub(crate) fn compiled_messages() -> BTreeSet<String> {
     let set = descriptors();
     let names =
         set.file.iter().flat_map(|f| f.message_type.iter().map(|m| format!("{}.{}", f.package(), m.name())));
@@ -50,7 +50,7 @@ pub fn compiled_messages() -> BTreeSet<String> {
 }
 
 /// Returns `package.Enum NAME=number` for every enum value of the compiled files.
-pub fn compiled_enum_values() -> BTreeSet<String> {
+pub(crate) fn compiled_enum_values() -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     for file in &descriptors().file {
         for e in &file.enum_type {

@@ -164,7 +164,7 @@ impl ChainCertificate {
         Some(link)
     }
 
-    pub fn is_in_force(&self, now_s: i64) -> bool {
+    pub(crate) fn is_in_force(&self, now_s: i64) -> bool {
         self.in_force_s.contains(&now_s)
     }
 
@@ -189,7 +189,7 @@ impl ChainCertificate {
     }
 
     /// Returns true if it may now sign certificates for this side of the connection.
-    pub fn may_sign(&self, end: ConnectionSide, now_s: i64) -> bool {
+    pub(crate) fn may_sign(&self, end: ConnectionSide, now_s: i64) -> bool {
         self.signs && self.is_in_force(now_s) && self.is_for(end) && !self.has_unknown
     }
 
@@ -197,7 +197,7 @@ impl ChainCertificate {
     ///
     /// # Errors
     /// [`ChainError::Key`] with the reason.
-    pub fn check_key(&self, known: &[&dyn SignatureVerificationAlgorithm]) -> Result<(), ChainError> {
+    pub(crate) fn check_key(&self, known: &[&dyn SignatureVerificationAlgorithm]) -> Result<(), ChainError> {
         explain_unusable_public_key(&self.key, known).map_or(Ok(()), |error| Err(ChainError::Key(error)))
     }
 
@@ -207,7 +207,7 @@ impl ChainCertificate {
 }
 
 /// A search for a chain, and its conditions.
-pub struct ChainSearch<'a> {
+pub(crate) struct ChainSearch<'a> {
     pub end: ConnectionSide,
     pub now_s: i64,
     /// The certificates in the CA file.
@@ -222,7 +222,7 @@ impl ChainSearch<'_> {
     ///
     /// # Errors
     /// Why no chain is valid.
-    pub fn run(&self, leaf: &ChainCertificate) -> Result<(), ChainError> {
+    pub(crate) fn run(&self, leaf: &ChainCertificate) -> Result<(), ChainError> {
         if leaf.has_unknown {
             return Err(ChainError::Critical);
         }
@@ -333,7 +333,7 @@ fn check_signature(
 }
 
 /// Returns true if the signature was made with the matching private key, by any of these algorithms.
-pub fn is_signed(
+pub(crate) fn is_signed(
     algorithms: &[&dyn SignatureVerificationAlgorithm],
     key: &[u8],
     message: &[u8],

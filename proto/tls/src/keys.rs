@@ -45,12 +45,12 @@ fn inside(bytes: &[u8]) -> impl Iterator<Item = Any<'_>> {
 }
 
 /// Returns the content of a bit string that holds whole bytes.
-pub fn bits<'a>(string: &Any<'a>) -> Option<&'a [u8]> {
+pub(crate) fn bits<'a>(string: &Any<'a>) -> Option<&'a [u8]> {
     string.data.split_first().filter(|(unused, _)| **unused == 0).map(|(_, bytes)| bytes)
 }
 
 /// Splits a public key into its encoded type and the key itself.
-pub fn public(key: &[u8]) -> Option<(&[u8], &[u8])> {
+pub(crate) fn public(key: &[u8]) -> Option<(&[u8], &[u8])> {
     let mut parts = inside(key);
     let kind = parts.next()?.data;
     Some((kind, bits(&parts.next()?)?))
@@ -87,7 +87,7 @@ fn too_short(bits: usize) -> Option<String> {
 }
 
 /// Says why signatures by a public key are refused, or returns `None` if the key can be used.
-pub fn explain_unusable_public_key(
+pub(crate) fn explain_unusable_public_key(
     key: &[u8],
     known: &[&dyn SignatureVerificationAlgorithm],
 ) -> Option<String> {

@@ -6,7 +6,7 @@
 //! Never     knows what the items are.
 
 /// A vector that is kept for the next batch has room for at most this many items.
-pub const KEPT_ITEMS_MAX: usize = 64;
+pub(crate) const KEPT_ITEMS_MAX: usize = 64;
 
 /// Appends `more` to `all`. Most batches have one part, whose memory then becomes that of the whole.
 pub fn append_moving<T>(all: &mut Vec<T>, mut more: Vec<T>) {

@@ -57,12 +57,12 @@ pub(crate) struct ClockSteps {
 }
 
 impl ClockSteps {
-    pub fn restore(pairs: &[(Bytes, Bytes)]) -> Result<ClockSteps, prost::DecodeError> {
+    pub(crate) fn restore(pairs: &[(Bytes, Bytes)]) -> Result<ClockSteps, prost::DecodeError> {
         let stored = pairs.iter().find(|(key, _)| key == RECORD_KEY);
         stored.map_or(Ok(ClockSteps::default()), |(_, value)| ClockSteps::decode(&value[..]))
     }
 
-    pub fn add(&mut self, step: ClockStep) {
+    pub(crate) fn add(&mut self, step: ClockStep) {
         self.steps.push(step);
         if self.steps.len() > STEPS_MAX {
             // One wide step makes more times doubtful than two narrow ones, and never fewer.
@@ -75,7 +75,7 @@ impl ClockSteps {
 
     /// Adds the step of a clock that may only be on its way through the last one. Returns whether more seconds are
     /// doubtful now.
-    pub fn add_or_widen(&mut self, step: ClockStep) -> bool {
+    pub(crate) fn add_or_widen(&mut self, step: ClockStep) -> bool {
         let covers =
             |last: &&mut ClockStep| (last.after_second..last.until_second).contains(&step.after_second);
         let Some(last) = self.steps.last_mut().filter(covers) else {
@@ -87,7 +87,7 @@ impl ClockSteps {
         is_wider
     }
 
-    pub fn store(&self, batch: &mut Batch<'_>) -> Result<(), OpError> {
+    pub(crate) fn store(&self, batch: &mut Batch<'_>) -> Result<(), OpError> {
         batch.small_put(SmallTree::Meta, RECORD_KEY, self.encode_to_vec().into())?;
         Ok(())
     }

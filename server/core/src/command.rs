@@ -146,20 +146,20 @@ impl VersionedRequest {
 }
 
 mod field {
-    pub const PUT: u32 = 4;
-    pub const DELETE_RANGE: u32 = 5;
-    pub const TXN: u32 = 6;
-    pub const COMPACTION: u32 = 7;
-    pub const LEASE_GRANT: u32 = 8;
-    pub const LEASE_REVOKE: u32 = 9;
-    pub const ALARM: u32 = 10;
-    pub const LEASE_CHECKPOINT: u32 = 11;
-    pub const CLUSTER_VERSION_SET: u32 = 1300;
-    pub const CLUSTER_MEMBER_ATTR_SET: u32 = 1301;
-    pub const DOWNGRADE_INFO_SET: u32 = 1302;
+    pub(super) const PUT: u32 = 4;
+    pub(super) const DELETE_RANGE: u32 = 5;
+    pub(super) const TXN: u32 = 6;
+    pub(super) const COMPACTION: u32 = 7;
+    pub(crate) const LEASE_GRANT: u32 = 8;
+    pub(crate) const LEASE_REVOKE: u32 = 9;
+    pub(super) const ALARM: u32 = 10;
+    pub(crate) const LEASE_CHECKPOINT: u32 = 11;
+    pub(crate) const CLUSTER_VERSION_SET: u32 = 1300;
+    pub(crate) const CLUSTER_MEMBER_ATTR_SET: u32 = 1301;
+    pub(crate) const DOWNGRADE_INFO_SET: u32 = 1302;
     /// Fields that only Cairn has.
-    pub const GATED: u32 = 15_000;
-    pub const MIRROR: u32 = 15_100;
+    pub(crate) const GATED: u32 = 15_000;
+    pub(super) const MIRROR: u32 = 15_100;
 }
 
 impl Command {

@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 
 const HOUR_MS: u64 = 3_600_000;
 /// How often the revision mode checks the revision (AUTOC-7).
-pub const REVISION_INTERVAL_MS: u64 = 300_000;
+pub(crate) const REVISION_INTERVAL_MS: u64 = 300_000;
 /// Samples in one interval of the periodic mode (AUTOC-4).
 const SAMPLES_PER_INTERVAL: u64 = 10;
 

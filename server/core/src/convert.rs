@@ -61,7 +61,7 @@ pub fn range_op(r: pb::RangeRequest) -> RangeOp {
     }
 }
 
-pub fn put_op(r: pb::PutRequest) -> PutOp {
+pub(crate) fn put_op(r: pb::PutRequest) -> PutOp {
     PutOp {
         key: r.key,
         value: (!r.ignore_value).then_some(r.value),

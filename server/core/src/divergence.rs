@@ -27,7 +27,7 @@ pub enum HashComparison {
 }
 
 /// The member id of an alarm that does not say which member is corrupt (AL-1).
-pub const NOBODY: u64 = 0;
+pub(crate) const NOBODY: u64 = 0;
 
 impl HashComparison {
     /// Returns the members to raise the alarm for.

@@ -15,7 +15,7 @@ use prost::{Enumeration, Message, Oneof};
 /// The size of a part of a large step.
 pub const PART_BYTES: usize = 512 << 10;
 /// The maximum number of parts of one step.
-pub const PARTS_MAX: u32 = 1024;
+pub(crate) const PARTS_MAX: u32 = 1024;
 
 /// The id of a lease that marks a mirror whose first copy is not complete. The sender grants it before the first key,
 /// and ends it when it first copies the leases. It is a lease because members of every version can store one.

@@ -15,7 +15,7 @@ pub const SINCE: Version = Version::OWN;
 
 /// The request in the Raft log, inside the envelope.
 #[derive(Clone, PartialEq, Message)]
-pub struct NextRequest {
+pub(crate) struct NextRequest {
     #[prost(uint32, tag = "1")]
     pub major: u32,
     #[prost(uint32, tag = "2")]

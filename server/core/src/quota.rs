@@ -11,7 +11,7 @@
 use crate::{MemberId, state::ClusterView};
 
 /// From this share of its quota on, a store is full.
-pub const FULL_PERCENT: u64 = 90;
+pub(crate) const FULL_PERCENT: u64 = 90;
 /// The shares of the quota at which the operator gets a warning.
 const WARN_PERCENTS: [u64; 3] = [70, 85, 95];
 /// A warning repeats only after the usage was this far below its step.

@@ -21,7 +21,7 @@ use prost::Message;
 use std::collections::VecDeque;
 
 /// The maximum number of marks. A second without a new revision needs none. They take about 1 MB in the store.
-pub const MARKS_MAX: usize = 1 << 18;
+pub(crate) const MARKS_MAX: usize = 1 << 18;
 const MARKS_PER_RECORD: usize = 64;
 const KEY_PREFIX: &[u8] = b"times/";
 

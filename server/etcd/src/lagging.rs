@@ -48,7 +48,7 @@ pub(super) struct LaggingIndex {
 }
 
 impl TableUse {
-    pub fn of(command: &Command) -> TableUse {
+    pub(crate) fn of(command: &Command) -> TableUse {
         match command {
             Command::Put(put) => TableUse::Leases(Vec::from_iter(lease_of(put))),
             Command::Txn(txn) => TableUse::Leases(leases_of(txn)),
@@ -80,7 +80,7 @@ pub(super) fn has_same_users(one: &Auth, other: &Auth) -> bool {
 
 impl LaggingIndex {
     /// Returns `None` for a release whose index does not lag.
-    pub fn of(release: Release) -> Option<LaggingIndex> {
+    pub(crate) fn of(release: Release) -> Option<LaggingIndex> {
         (!release.has(ApplyRule::TablesAdvanceIndex)).then(|| LaggingIndex {
             lags_behind_users: !release.has(ApplyRule::AuthAdvancesIndex),
             first_change: None,
@@ -90,7 +90,7 @@ impl LaggingIndex {
     }
 
     /// Takes in the next request, after the replay has applied it.
-    pub fn check(&mut self, index: u64, used: TableUse, effects: ReplayEffects) -> Result<(), Doubt> {
+    pub(crate) fn check(&mut self, index: u64, used: TableUse, effects: ReplayEffects) -> Result<(), Doubt> {
         let first_index = self.first_change.as_ref().map(|(index, _)| *index);
         match used {
             TableUse::Leases(mut leases) => {

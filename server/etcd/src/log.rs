@@ -13,9 +13,9 @@ use prost::Message;
 use std::io::{self, Read};
 
 /// The largest record. etcd's requests have 1.5 MiB by default.
-pub const RECORD_BYTES_MAX: u64 = 128 << 20;
+pub(crate) const RECORD_BYTES_MAX: u64 = 128 << 20;
 /// The maximum number of bytes of entries after the database. etcd writes its database ten times per second.
-pub const TAIL_BYTES_MAX: usize = 1 << 30;
+pub(crate) const TAIL_BYTES_MAX: usize = 1 << 30;
 
 const WORD_BYTES: u64 = 8;
 const SECTOR_BYTES: u64 = 512;

@@ -118,7 +118,7 @@ impl<R: ReadAt> EtcdDatabase<R> {
     ///
     /// # Errors
     /// If a record cannot be read.
-    pub fn removed_members(&self) -> Result<Vec<u64>, LoadError> {
+    pub(crate) fn removed_members(&self) -> Result<Vec<u64>, LoadError> {
         let mut ids = Vec::new();
         self.records::<LoadError>(MEMBERS_REMOVED, |key, _| {
             let id = str::from_utf8(key).ok().and_then(|id| u64::from_str_radix(id, 16).ok());

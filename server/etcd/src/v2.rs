@@ -185,12 +185,12 @@ fn parse_attributes(json: &str) -> Option<Attributes> {
 }
 
 impl V2Request {
-    pub fn of(entry: &EtcdEntry) -> Option<V2Request> {
+    pub(crate) fn of(entry: &EtcdEntry) -> Option<V2Request> {
         (entry.kind == 0 && is_v2_request(&entry.data)).then(|| V2Request::decode(entry.data.clone()).ok())?
     }
 
     /// Returns the member whose name and client URLs the request publishes.
-    pub fn published(&self) -> Option<(u64, Attributes)> {
+    pub(crate) fn published(&self) -> Option<(u64, Attributes)> {
         let id = self.path.strip_prefix("/0/members/")?.strip_suffix("/attributes")?;
         u64::from_str_radix(id, 16).ok().zip(parse_attributes(&self.value))
     }

@@ -18,10 +18,10 @@ pub const U31_MAX: u32 = u32::MAX >> 1;
 
 pub const DATA: u8 = 0;
 pub const HEADERS: u8 = 1;
-pub const PRIORITY: u8 = 2;
+pub(crate) const PRIORITY: u8 = 2;
 pub const RST_STREAM: u8 = 3;
 pub const SETTINGS: u8 = 4;
-pub const PUSH_PROMISE: u8 = 5;
+pub(crate) const PUSH_PROMISE: u8 = 5;
 pub const PING: u8 = 6;
 pub const GOAWAY: u8 = 7;
 pub const WINDOW_UPDATE: u8 = 8;
@@ -35,10 +35,10 @@ pub const PRIORITIZED: u8 = 0x20;
 
 pub const HEADER_TABLE_SIZE: u16 = 1;
 pub const ENABLE_PUSH: u16 = 2;
-pub const MAX_CONCURRENT_STREAMS: u16 = 3;
+pub(crate) const MAX_CONCURRENT_STREAMS: u16 = 3;
 pub const INITIAL_WINDOW_SIZE: u16 = 4;
-pub const MAX_FRAME_SIZE: u16 = 5;
-pub const MAX_HEADER_LIST_SIZE: u16 = 6;
+pub(crate) const MAX_FRAME_SIZE: u16 = 5;
+pub(crate) const MAX_HEADER_LIST_SIZE: u16 = 6;
 
 /// A payload is copied in pieces of this size. glibc copies more with a single instruction, which is several times
 /// slower on AMD's Zen 3 and 4 if the target lies a few bytes later in its page than the source (bug 30994).
@@ -166,6 +166,6 @@ pub fn write(out: &mut Vec<u8>, kind: u8, flags: u8, stream: StreamId, payload: 
 }
 
 /// Returns the payload of a GOAWAY frame. The server has served no stream after `last`.
-pub fn goaway(last: StreamId, error: ConnectionError) -> Vec<u8> {
+pub(crate) fn goaway(last: StreamId, error: ConnectionError) -> Vec<u8> {
     [&last.to_be_bytes(), &(error.code as u32).to_be_bytes(), error.reason.as_bytes()].concat()
 }

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 /// gRPC clients look for this text, and then ping half as often.
 const TOO_MANY_PINGS: &str = "too_many_pings";
 
-pub struct FloodGuard {
+pub(crate) struct FloodGuard {
     pings: PingPolicy,
     last_ping: Option<Instant>,
     strikes: u32,
@@ -34,7 +34,7 @@ struct FrameCounts {
 }
 
 impl FloodGuard {
-    pub fn new(pings: PingPolicy, now: Instant) -> FloodGuard {
+    pub(crate) fn new(pings: PingPolicy, now: Instant) -> FloodGuard {
         FloodGuard {
             pings,
             last_ping: None,
@@ -49,7 +49,12 @@ impl FloodGuard {
     ///
     /// # Errors
     /// If it is one too many.
-    pub fn count(&mut self, header: FrameHeader, is_idle: bool, now: Instant) -> Result<(), ConnectionError> {
+    pub(crate) fn count(
+        &mut self,
+        header: FrameHeader,
+        is_idle: bool,
+        now: Instant,
+    ) -> Result<(), ConnectionError> {
         let (count, max, reason) = match (header.kind, self.pings) {
             (PING | SETTINGS, _) if header.has(ACK) => return Ok(()),
             (PING, PingPolicy::Apart(min)) => {
@@ -66,7 +71,7 @@ impl FloodGuard {
     }
 
     /// Records that a part of a response was written. Clients measure their bandwidth with a ping for each part.
-    pub fn forgive_pings(&mut self) {
+    pub(crate) fn forgive_pings(&mut self) {
         self.forgiven = true;
     }
 

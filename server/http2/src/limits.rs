@@ -23,35 +23,35 @@ pub const THROTTLED_WINDOW_BYTES: usize = 1 << 10;
 pub const HEAD_BYTES_MAX: usize = 64 << 10;
 /// A larger list, compressed or not, ends the connection. So does one in more frames.
 pub const BLOCK_BYTES_MAX: usize = 4 * HEAD_BYTES_MAX;
-pub const BLOCK_FRAMES_MAX: usize = 64;
+pub(crate) const BLOCK_FRAMES_MAX: usize = 64;
 /// Each open stream may have this many bytes of headers.
-pub const HEAD_BYTES_FREE: usize = 2 << 10;
+pub(crate) const HEAD_BYTES_FREE: usize = 2 << 10;
 /// All open streams together may have this many more. A few compressed bytes can stand for a large list.
-pub const HEADS_BYTES_MAX: usize = 16 << 20;
+pub(crate) const HEADS_BYTES_MAX: usize = 16 << 20;
 
 /// Data of responses is put into frames until this much waits for the socket, unless the owner sets a higher limit.
 pub const OUTPUT_BYTES: usize = 128 << 10;
 /// While this much waits for the socket, the connection takes no input.
-pub const OUTPUT_BYTES_MAX: usize = 1 << 20;
+pub(crate) const OUTPUT_BYTES_MAX: usize = 1 << 20;
 /// A stream sends at most this much before the next one has its turn.
-pub const TURN_BYTES: usize = 64 << 10;
+pub(crate) const TURN_BYTES: usize = 64 << 10;
 /// The data of a stream counts as moving each time this much is sent, so that a trickle does not keep it alive.
 pub const PROGRESS_BYTES: u64 = 16 << 10;
 
 /// The connection remembers this many streams that it has reset, and ignores their late frames.
-pub const RESET_HISTORY_MAX: usize = 1024;
+pub(crate) const RESET_HISTORY_MAX: usize = 1024;
 /// A client may make the server reset this many streams for its errors (CVE-2025-8671).
-pub const STREAM_ERRORS_MAX: u32 = 1024;
+pub(crate) const STREAM_ERRORS_MAX: u32 = 1024;
 
 /// The two kinds of frames below are counted over this time.
 pub const COUNT_PERIOD: Duration = Duration::from_secs(10);
-pub const SETTINGS_MAX: u32 = 100;
-pub const EMPTY_DATA_MAX: u32 = 1_000;
+pub(crate) const SETTINGS_MAX: u32 = 100;
+pub(crate) const EMPTY_DATA_MAX: u32 = 1_000;
 
 /// Streams that a client may reset in a burst (CVE-2023-44487). Each DATA frame of a response allows one more.
 pub const RESETS_MAX: u32 = 2_000;
 /// After the burst, the connection is read no faster than this. The budget of a proxy's listener lets as many through.
-pub const RESETS_PER_SECOND: u32 = 4_000;
+pub(crate) const RESETS_PER_SECOND: u32 = 4_000;
 /// The reset of an older stream does not count, nor that of one that has had data. Clients cancel thousands of watches
 /// at once, and the deadlines of thousands of calls pass in one election.
 pub const RAPID_RESET: Duration = Duration::from_secs(1);
@@ -59,7 +59,7 @@ pub const RAPID_RESET: Duration = Duration::from_secs(1);
 /// A client may send this many early pings, as in grpc-go.
 pub const STRIKES_MAX: u32 = 2;
 /// A client without open streams must wait this long between pings.
-pub const IDLE_PING_MIN: Duration = Duration::from_secs(2 * 60 * 60);
+pub(crate) const IDLE_PING_MIN: Duration = Duration::from_secs(2 * 60 * 60);
 
 /// The time for the preface and the client's first settings.
 pub const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -36,12 +36,12 @@ pub(crate) struct OutputBuffer {
 }
 
 impl OutputBuffer {
-    pub fn unwritten_bytes(&self) -> usize {
+    pub(crate) fn unwritten_bytes(&self) -> usize {
         self.bytes.len() - self.written + self.payload_bytes
     }
 
     /// Returns the unwritten bytes in their order. No slice is empty.
-    pub fn slices(&self) -> impl Iterator<Item = &[u8]> {
+    pub(crate) fn slices(&self) -> impl Iterator<Item = &[u8]> {
         let mut from = self.written;
         let payloads = self.payloads.iter().map(|(at, payload)| (*at, &payload[..]));
         payloads
@@ -50,11 +50,11 @@ impl OutputBuffer {
             .filter(|slice| !slice.is_empty())
     }
 
-    pub fn has_payloads(&self) -> bool {
+    pub(crate) fn has_payloads(&self) -> bool {
         !self.payloads.is_empty()
     }
 
-    pub fn copy_payloads(&mut self) {
+    pub(crate) fn copy_payloads(&mut self) {
         if self.has_payloads() {
             let mut bytes = Vec::with_capacity(self.unwritten_bytes());
             self.slices().for_each(|slice| bytes.extend_from_slice(slice));
@@ -65,7 +65,7 @@ impl OutputBuffer {
         }
     }
 
-    pub fn advance(&mut self, mut len: usize) {
+    pub(crate) fn advance(&mut self, mut len: usize) {
         while let Some((at, payload)) = self.payloads.front_mut()
             && len > *at - self.written
         {
@@ -88,13 +88,13 @@ impl OutputBuffer {
         }
     }
 
-    pub fn shrink(&mut self) {
+    pub(crate) fn shrink(&mut self) {
         if self.bytes.is_empty() && self.bytes.capacity() > IDLE_BYTES_MAX {
             self.bytes = Vec::new();
         }
     }
 
-    pub fn frame(&mut self, kind: u8, flags: u8, stream: StreamId, payload: &[u8]) {
+    pub(crate) fn frame(&mut self, kind: u8, flags: u8, stream: StreamId, payload: &[u8]) {
         if payload.len() >= IDLE_BYTES_MAX && self.bytes.capacity() < OUTPUT_BYTES {
             // A large response begins. Growing in steps would copy it several times.
             self.bytes.reserve_exact(OUTPUT_BYTES + TURN_BYTES + frame::HEADER_BYTES);
@@ -103,7 +103,7 @@ impl OutputBuffer {
     }
 
     /// Adds a DATA frame with the first `len` bytes of `data`, and takes them from it.
-    pub fn data(&mut self, flags: u8, stream: StreamId, data: &mut Bytes, len: usize) {
+    pub(crate) fn data(&mut self, flags: u8, stream: StreamId, data: &mut Bytes, len: usize) {
         if self.is_vectored && len >= SHARED_BYTES_MIN {
             self.bytes.extend_from_slice(&FrameHeader { len, kind: DATA, flags, stream }.encode());
             self.payloads.push_back((self.bytes.len(), data.split_to(len)));
@@ -114,7 +114,7 @@ impl OutputBuffer {
         }
     }
 
-    pub fn headers(&mut self, stream: StreamId, block: &HeaderBlock, mut flags: u8) {
+    pub(crate) fn headers(&mut self, stream: StreamId, block: &HeaderBlock, mut flags: u8) {
         let joined;
         let mut rest = match self.encoder.encode(block) {
             [[], bytes] => bytes,
@@ -133,11 +133,11 @@ impl OutputBuffer {
         self.frame(kind, flags | END_HEADERS, stream, rest);
     }
 
-    pub fn reset(&mut self, stream: StreamId, code: ErrorCode) {
+    pub(crate) fn reset(&mut self, stream: StreamId, code: ErrorCode) {
         self.frame(RST_STREAM, 0, stream, &(code as u32).to_be_bytes());
     }
 
-    pub fn window_update(&mut self, stream: StreamId, due: Option<usize>) {
+    pub(crate) fn window_update(&mut self, stream: StreamId, due: Option<usize>) {
         if let Some(bytes) = due {
             self.frame(WINDOW_UPDATE, 0, stream, &(bytes as u32).to_be_bytes());
         }

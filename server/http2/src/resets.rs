@@ -15,21 +15,21 @@ pub(crate) struct ResetLimiter {
 }
 
 impl ResetLimiter {
-    pub fn new(now: Instant) -> ResetLimiter {
+    pub(crate) fn new(now: Instant) -> ResetLimiter {
         ResetLimiter { bucket: TokenBucket::full(RESETS_PER_SECOND.into(), RESETS_MAX.into(), now) }
     }
 
-    pub fn count(&mut self, now: Instant) {
+    pub(crate) fn count(&mut self, now: Instant) {
         self.bucket.take(now, 1);
     }
 
     /// Records a DATA frame of a response, which makes up for one reset.
-    pub fn forgive_one(&mut self) {
+    pub(crate) fn forgive_one(&mut self) {
         self.bucket.give_back(1);
     }
 
     /// Returns until when the connection must not be read.
-    pub fn pause(&self, now: Instant) -> Option<Instant> {
+    pub(crate) fn pause(&self, now: Instant) -> Option<Instant> {
         let debt = self.bucket.debt(now);
         if debt.is_zero() { None } else { Some(now + debt) }
     }

@@ -11,16 +11,16 @@ pub(crate) struct ReceiveWindow {
 }
 
 impl ReceiveWindow {
-    pub fn new(bytes: usize) -> ReceiveWindow {
+    pub(crate) fn new(bytes: usize) -> ReceiveWindow {
         ReceiveWindow { open: bytes as i64 }
     }
 
-    pub fn open_bytes(&self) -> usize {
+    pub(crate) fn open_bytes(&self) -> usize {
         self.open.max(0) as usize
     }
 
     /// Returns false if the client has sent too much.
-    pub fn take(&mut self, bytes: usize) -> bool {
+    pub(crate) fn take(&mut self, bytes: usize) -> bool {
         let fits = bytes <= self.open_bytes();
         if fits {
             self.open -= bytes as i64;
@@ -29,13 +29,13 @@ impl ReceiveWindow {
     }
 
     /// Follows a change of the first window of all streams.
-    pub fn shift(&mut self, bytes: i64) {
+    pub(crate) fn shift(&mut self, bytes: i64) {
         self.open += bytes;
     }
 
     /// Returns the size of a window update, if one is due. The owner has memory for `size` bytes, and `held` of them
     /// are in use. Call this after each `take` too.
-    pub fn refill(&mut self, size: usize, held: usize) -> Option<usize> {
+    pub(crate) fn refill(&mut self, size: usize, held: usize) -> Option<usize> {
         let target = size.saturating_sub(held) as i64;
         let freed = target - self.open;
         (target > 0 && freed > self.open.max(0) / 2).then(|| {

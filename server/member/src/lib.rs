@@ -53,7 +53,6 @@ pub use settings::cluster::audit_levels::{AuditLevel, AuditLevels, LevelError};
 pub use settings::cluster::origin::ClusterOrigin;
 pub use settings::cluster::table::{ClusterSetting, SettingValues};
 pub use settings::cluster::validate::ValueError;
-pub use settings::flags::retention::{parse_retention, retention_text};
 pub use settings::options::MemberOptions;
 pub use settings::options::QUOTA_BYTES_DEFAULT;
 pub use state::CompactionGuard;

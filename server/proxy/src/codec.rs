@@ -21,19 +21,19 @@ use tonic::{
 };
 
 /// The header of a message: whether it is compressed, and its length.
-pub const HEAD_BYTES: usize = 5;
-pub const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
+pub(crate) const HEAD_BYTES: usize = 5;
+pub(crate) const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 
 /// The responses of a call with their headers, in pieces of any size.
-pub type ResponseChunks = BoxStream<'static, Result<Bytes, Status>>;
+pub(crate) type ResponseChunks = BoxStream<'static, Result<Bytes, Status>>;
 
-pub fn head(len: usize) -> [u8; HEAD_BYTES] {
+pub(crate) fn head(len: usize) -> [u8; HEAD_BYTES] {
     let [a, b, c, d] = u32::try_from(len).unwrap_or(u32::MAX).to_be_bytes();
     [0, a, b, c, d]
 }
 
 /// Encodes a message with its header.
-pub fn frame(message: &impl Message) -> Bytes {
+pub(crate) fn frame(message: &impl Message) -> Bytes {
     let len = message.encoded_len();
     let mut frame = Vec::with_capacity(HEAD_BYTES + len);
     frame.extend(head(len));
@@ -42,7 +42,7 @@ pub fn frame(message: &impl Message) -> Bytes {
 }
 
 /// Returns the response of a call that has begun. The first error becomes its status.
-pub fn response(chunks: ResponseChunks) -> Response<Body> {
+pub(crate) fn response(chunks: ResponseChunks) -> Response<Body> {
     let frames = stream::unfold(Some(chunks), |chunks| async {
         let mut chunks = chunks?;
         let status = match chunks.next().await {
@@ -58,16 +58,16 @@ pub fn response(chunks: ResponseChunks) -> Response<Body> {
     response
 }
 
-pub fn encode(message: &impl Message) -> Bytes {
+pub(crate) fn encode(message: &impl Message) -> Bytes {
     message.encode_to_vec().into()
 }
 
-pub fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
+pub(crate) fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
     M::decode(bytes)
         .map_err(|error| Status::internal(format!("grpc: error unmarshalling a message: {error}")))
 }
 
-pub struct RawDecoder;
+pub(crate) struct RawDecoder;
 
 impl Decoder for RawDecoder {
     type Item = Bytes;

@@ -42,18 +42,18 @@ const CLOSING_MAX: usize = 64;
 static CLOSING: Semaphore = Semaphore::const_new(CLOSING_MAX);
 
 /// The metadata that decides what a member shows to a watcher.
-pub type Caller = Vec<(&'static str, AsciiMetadataValue)>;
+pub(crate) type Caller = Vec<(&'static str, AsciiMetadataValue)>;
 
 /// What two watchers must have in common to share a feed.
 #[derive(Clone, PartialEq, Eq, Hash)]
-pub struct WatchSpec {
+pub(crate) struct WatchSpec {
     pub caller: Caller,
     /// Without an id, a start revision or fragments.
     pub create: pb::WatchCreateRequest,
 }
 
 /// Where a watcher's responses come from.
-pub struct WatchSource {
+pub(crate) struct WatchSource {
     requests: mpsc::Sender<Bytes>,
     responses: WatchResponses,
 }
@@ -71,7 +71,7 @@ struct SharedWatch {
     watchers: broadcast::Sender<WatchResponse>,
 }
 
-pub struct SharedWatches {
+pub(crate) struct SharedWatches {
     pub upstream: Arc<Upstream>,
     all: Mutex<HashMap<WatchSpec, SharedWatch>>,
     events_saved: AtomicUsize,
@@ -79,20 +79,20 @@ pub struct SharedWatches {
 }
 
 impl SharedWatches {
-    pub fn new(upstream: Arc<Upstream>) -> SharedWatches {
+    pub(crate) fn new(upstream: Arc<Upstream>) -> SharedWatches {
         let memory = upstream.host.shared_memory();
         SharedWatches { upstream, memory, all: Mutex::default(), events_saved: AtomicUsize::new(0) }
     }
 
     /// Returns how many watchers the members are spared now, and how many events so far.
-    pub fn saved(&self) -> (usize, usize) {
+    pub(crate) fn saved(&self) -> (usize, usize) {
         let watchers =
             self.all.lock().values().map(|feed| feed.watchers.receiver_count().saturating_sub(1)).sum();
         (watchers, self.events_saved.load(Relaxed))
     }
 
     /// Opens a watch on a member. Also returns the member's first response, which may be a refusal.
-    pub async fn open(
+    pub(crate) async fn open(
         &self,
         spec: &WatchSpec,
         start_revision: i64,
@@ -113,7 +113,13 @@ impl SharedWatches {
     }
 
     /// Replaces a watcher's own watch by a feed, if one fits. Without a feed, a watch that `is_current` becomes one.
-    pub fn share(self: &Arc<Self>, spec: &WatchSpec, source: &mut WatchSource, next: i64, is_current: bool) {
+    pub(crate) fn share(
+        self: &Arc<Self>,
+        spec: &WatchSpec,
+        source: &mut WatchSource,
+        next: i64,
+        is_current: bool,
+    ) {
         if source.is_shared() {
             return;
         }
@@ -174,12 +180,12 @@ impl SharedWatch {
 }
 
 impl WatchSource {
-    pub fn is_shared(&self) -> bool {
+    pub(crate) fn is_shared(&self) -> bool {
         matches!(self.responses, WatchResponses::Shared(_))
     }
 
     /// Returns the next response. The future may be dropped without losing one.
-    pub async fn next(&mut self, payer: MemoryPayer<'_>) -> Result<WatchResponse, Status> {
+    pub(crate) async fn next(&mut self, payer: MemoryPayer<'_>) -> Result<WatchResponse, Status> {
         let ended = || Status::unavailable("the proxy's watch on a member ended");
         match &mut self.responses {
             WatchResponses::Own(stream) => {
@@ -194,7 +200,7 @@ impl WatchSource {
         }
     }
 
-    pub fn request_progress(&self) {
+    pub(crate) fn request_progress(&self) {
         // A full queue already holds this request.
         self.requests.try_send(request(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}))).ok();
     }
@@ -231,11 +237,11 @@ fn request(request: RequestUnion) -> Bytes {
     encode(&pb::WatchRequest { request_union: Some(request) })
 }
 
-pub fn revision(response: &WatchResponse) -> i64 {
+pub(crate) fn revision(response: &WatchResponse) -> i64 {
     response.header.as_ref().map_or(0, |header| header.revision)
 }
 
 /// Returns the revision of a response's last event.
-pub fn last_event(response: &WatchResponse) -> Option<i64> {
+pub(crate) fn last_event(response: &WatchResponse) -> Option<i64> {
     Some(response.events.last()?.kv.as_ref()?.mod_revision)
 }

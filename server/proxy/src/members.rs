@@ -30,7 +30,7 @@ pub struct ProxyRegistration {
 }
 
 /// Syncs the endpoints from the cluster's voters, for as long as the process runs.
-pub async fn sync(upstream: Arc<Upstream>, every: Duration) {
+pub(crate) async fn sync(upstream: Arc<Upstream>, every: Duration) {
     let is_secure = |url: &String| url.starts_with("https://") || url.starts_with("unixs://");
     let needs_tls = upstream.urls().iter().all(is_secure);
     loop {

@@ -26,7 +26,7 @@ pub trait MemoryShare: Send + Sync {
     fn has_backlog(&self) -> bool;
 }
 
-pub struct UnlimitedMemory;
+pub(crate) struct UnlimitedMemory;
 
 impl MemoryShare for UnlimitedMemory {
     fn reserve_response(&self, _: usize) -> BoxFuture<'_, MemoryGuard> {

@@ -32,10 +32,10 @@ const REWRITTEN: [Rpc; 10] = [
 ];
 
 #[derive(Clone)]
-pub struct Namespace(pub Bytes);
+pub(crate) struct Namespace(pub Bytes);
 
 impl Namespace {
-    pub fn request(&self, rpc: Rpc, message: Bytes) -> Result<Bytes, Status> {
+    pub(crate) fn request(&self, rpc: Rpc, message: Bytes) -> Result<Bytes, Status> {
         let leader = |leader: &mut Option<election::LeaderKey>| {
             leader.iter_mut().flat_map(|l| [&mut l.name, &mut l.key]).for_each(|key| self.add(key));
         };
@@ -62,11 +62,11 @@ impl Namespace {
     }
 
     /// Returns true if [`Namespace::response`] changes the responses of a method.
-    pub fn rewrites_response(&self, rpc: Rpc) -> bool {
+    pub(crate) fn rewrites_response(&self, rpc: Rpc) -> bool {
         !self.0.is_empty() && REWRITTEN.contains(&rpc)
     }
 
-    pub fn response(&self, rpc: Rpc, message: Bytes) -> Result<Bytes, Status> {
+    pub(crate) fn response(&self, rpc: Rpc, message: Bytes) -> Result<Bytes, Status> {
         match rpc {
             _ if !self.rewrites_response(rpc) => Ok(message),
             Rpc::Range => edit(message, |r: &mut pb::RangeResponse| self.strip_pairs(&mut r.kvs)),
@@ -94,7 +94,7 @@ impl Namespace {
     }
 
     /// Moves a range below the prefix. An empty single key stays empty, so that the member refuses it.
-    pub fn range(&self, key: &mut Bytes, end: &mut Bytes) {
+    pub(crate) fn range(&self, key: &mut Bytes, end: &mut Bytes) {
         match &end[..] {
             [] if key.is_empty() => return,
             [] => {}
@@ -104,11 +104,11 @@ impl Namespace {
         self.add(key);
     }
 
-    pub fn add(&self, key: &mut Bytes) {
+    pub(crate) fn add(&self, key: &mut Bytes) {
         *key = [&self.0[..], key].concat().into();
     }
 
-    pub fn strip_pairs<'a>(&self, pairs: impl IntoIterator<Item = &'a mut KeyValue>) {
+    pub(crate) fn strip_pairs<'a>(&self, pairs: impl IntoIterator<Item = &'a mut KeyValue>) {
         pairs.into_iter().for_each(|pair| self.strip(&mut pair.key));
     }
 
@@ -142,7 +142,7 @@ impl Namespace {
     }
 }
 
-pub fn edit<M: Message + Default>(bytes: Bytes, change: impl FnOnce(&mut M)) -> Result<Bytes, Status> {
+pub(crate) fn edit<M: Message + Default>(bytes: Bytes, change: impl FnOnce(&mut M)) -> Result<Bytes, Status> {
     let mut message = decode(bytes)?;
     change(&mut message);
     Ok(encode(&message))

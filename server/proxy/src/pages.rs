@@ -22,7 +22,7 @@ use tonic::body::Body;
 use tower::BoxError;
 use tracing::debug;
 
-pub async fn serve(upstream: &Upstream, feeds: &SharedWatches, path: &str) -> Response<Body> {
+pub(crate) async fn serve(upstream: &Upstream, feeds: &SharedWatches, path: &str) -> Response<Body> {
     match path {
         "/health" | "/proxy/health" => health(upstream).await,
         "/proxy/metrics" => own_metrics(feeds),

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use tonic::{Code, Status, body::Body};
 
 /// A message up to this size is part of the memory of its call or its watcher.
-pub const FREE_BYTES: usize = 4 << 10;
+pub(crate) const FREE_BYTES: usize = 4 << 10;
 /// A message that is held whole is encoded once more for the client.
 const COPIES: usize = 2;
 /// A message up to this size is passed on in one piece.
@@ -28,14 +28,14 @@ const FIRST_PIECE_BYTES: usize = 32 << 10;
 
 /// The share of the memory that a whole message uses.
 #[derive(Clone, Copy)]
-pub enum MemoryPayer<'m> {
+pub(crate) enum MemoryPayer<'m> {
     /// The message waits for memory.
     Client(&'m dyn MemoryShare),
     /// Many clients read the message. It fails if it finds no memory, because it must not wait for the slowest.
     Shared(&'m dyn MemoryShare),
 }
 
-pub struct ResponseReader {
+pub(crate) struct ResponseReader {
     /// `None` after the status.
     body: Option<Body>,
     bytes_max: usize,
@@ -60,7 +60,10 @@ impl AsRef<[u8]> for ReservedFrame {
 }
 
 impl ResponseReader {
-    pub fn new(response: Result<Response<Body>, Status>, bytes_max: usize) -> Result<ResponseReader, Status> {
+    pub(crate) fn new(
+        response: Result<Response<Body>, Status>,
+        bytes_max: usize,
+    ) -> Result<ResponseReader, Status> {
         let (head, body) = response.map_err(for_client)?.into_parts();
         let has_ended = has_succeeded(&head.headers)?;
         if head.status != StatusCode::OK {
@@ -78,7 +81,7 @@ impl ResponseReader {
     }
 
     /// Returns the next message without its header, or `None` after a good end.
-    pub async fn message(&mut self, payer: MemoryPayer<'_>) -> Result<Option<Bytes>, Status> {
+    pub(crate) async fn message(&mut self, payer: MemoryPayer<'_>) -> Result<Option<Bytes>, Status> {
         let Some(len) = self.next_len().await? else { return Ok(None) };
         if self.reserved.is_none() {
             let full = || Status::unavailable("the proxy has no memory for a shared watch");
@@ -93,19 +96,19 @@ impl ResponseReader {
     }
 
     /// Returns the only message of a call.
-    pub async fn single_message(mut self, memory: &dyn MemoryShare) -> Result<Bytes, Status> {
+    pub(crate) async fn single_message(mut self, memory: &dyn MemoryShare) -> Result<Bytes, Status> {
         let message = self.message(MemoryPayer::Client(memory)).await?.ok_or_else(no_response)?;
         self.finish().await?;
         Ok(message)
     }
 
     /// Waits for the status. Without it the member would count the call as cancelled.
-    pub async fn finish(&mut self) -> Result<(), Status> {
+    pub(crate) async fn finish(&mut self) -> Result<(), Status> {
         self.next_len().await.map(drop)
     }
 
     /// Returns the next bytes as they are on the wire, or `None` after a good end.
-    pub async fn piece(&mut self) -> Result<Option<Bytes>, Status> {
+    pub(crate) async fn piece(&mut self) -> Result<Option<Bytes>, Status> {
         if self.passing > 0 {
             if !self.receive().await? {
                 return Err(cut_off());
@@ -121,12 +124,12 @@ impl ResponseReader {
     }
 
     /// Returns true if the last piece has ended a message.
-    pub fn is_between_messages(&self) -> bool {
+    pub(crate) fn is_between_messages(&self) -> bool {
         self.passing == 0
     }
 
     /// Returns the next small message, and drops large ones before it.
-    pub async fn small_message(&mut self) -> Result<Option<Bytes>, Status> {
+    pub(crate) async fn small_message(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
             let is_first = self.is_between_messages();
             let Some(piece) = self.piece().await? else { return Ok(None) };
@@ -174,7 +177,7 @@ impl ResponseReader {
     }
 
     /// Waits for unread data. Returns false after a good end.
-    pub async fn receive(&mut self) -> Result<bool, Status> {
+    pub(crate) async fn receive(&mut self) -> Result<bool, Status> {
         while self.unread.is_empty() {
             let Some(body) = &mut self.body else { return Ok(false) };
             match body.frame().await.transpose().map_err(for_client)?.map(Frame::into_data) {
@@ -189,7 +192,7 @@ impl ResponseReader {
     }
 }
 
-pub fn no_response() -> Status {
+pub(crate) fn no_response() -> Status {
     Status::internal("the member sent no answer")
 }
 

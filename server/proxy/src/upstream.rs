@@ -29,7 +29,7 @@ use tonic::{Status, body::Body, metadata::MetadataMap};
 use tower::ServiceExt as _;
 
 /// The time for each step of a connection, and how long a near member may be silent about a request of the proxy itself.
-pub const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(5);
 /// The connection's window is far larger than a stream's, so that clients that do not read hold up no others.
 const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
 /// The channel holds this much of a response, whether or not the client reads it.
@@ -44,7 +44,7 @@ pub struct DialSettings {
     pub response_bytes_max: usize,
 }
 
-pub struct Upstream {
+pub(crate) struct Upstream {
     pub host: Arc<dyn ProxyHost>,
     channel: Channel,
     backlog_channel: Channel,
@@ -52,7 +52,7 @@ pub struct Upstream {
 }
 
 impl Upstream {
-    pub fn new(host: Arc<dyn ProxyHost>, dialling: DialSettings, urls: &[String]) -> Upstream {
+    pub(crate) fn new(host: Arc<dyn ProxyHost>, dialling: DialSettings, urls: &[String]) -> Upstream {
         let mut options = ConnectionOptions::default();
         options.dial_timeout = UPSTREAM_TIMEOUT;
         options.handshake_timeout = UPSTREAM_TIMEOUT;
@@ -68,22 +68,22 @@ impl Upstream {
         Upstream { host, channel, backlog_channel, response_bytes_max: dialling.response_bytes_max }
     }
 
-    pub fn urls(&self) -> Vec<String> {
+    pub(crate) fn urls(&self) -> Vec<String> {
         self.channel.endpoints().iter().map(Endpoint::to_string).collect()
     }
 
     /// Returns `limit`, which suits near members, and the time that their distance adds.
-    pub fn allow_for_distance(&self, limit: Duration) -> Duration {
+    pub(crate) fn allow_for_distance(&self, limit: Duration) -> Duration {
         self.channel.allow_for_distance(limit)
     }
 
     /// Replaces the endpoints. Calls under way continue on their connections.
-    pub fn set_urls(&self, urls: &[String]) {
+    pub(crate) fn set_urls(&self, urls: &[String]) {
         self.channel.set_endpoints(endpoints(urls));
         self.backlog_channel.set_endpoints(endpoints(urls));
     }
 
-    pub async fn call(
+    pub(crate) async fn call(
         &self,
         path: &'static str,
         metadata: &MetadataMap,
@@ -106,7 +106,7 @@ impl Upstream {
     }
 
     /// Makes a call with one request.
-    pub async fn send(
+    pub(crate) async fn send(
         &self,
         path: &'static str,
         metadata: &MetadataMap,
@@ -117,7 +117,7 @@ impl Upstream {
     }
 
     /// Makes a call with one response for the proxy itself, without a token.
-    pub async fn own_call<M: Message + Default>(
+    pub(crate) async fn own_call<M: Message + Default>(
         &self,
         path: &'static str,
         request: impl Message,

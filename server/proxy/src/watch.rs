@@ -98,7 +98,7 @@ struct PendingProgress {
     round: u32,
 }
 
-pub fn serve(
+pub(crate) fn serve(
     feeds: Arc<SharedWatches>,
     namespace: Namespace,
     metadata: &MetadataMap,

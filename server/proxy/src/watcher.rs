@@ -22,7 +22,7 @@ use tonic::{Code, Status};
 /// A lost watch is opened again for this long at near members. Then the client's stream ends, and the client resumes it.
 const REOPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub struct ClientWatcher {
+pub(crate) struct ClientWatcher {
     feeds: Arc<SharedWatches>,
     spec: WatchSpec,
     source: WatchSource,
@@ -32,7 +32,7 @@ pub struct ClientWatcher {
 
 impl ClientWatcher {
     /// Returns the member's first response, and the watcher unless the member refused it.
-    pub async fn open(
+    pub(crate) async fn open(
         feeds: Arc<SharedWatches>,
         spec: WatchSpec,
         start_revision: i64,
@@ -50,7 +50,7 @@ impl ClientWatcher {
 
     /// Returns the next response for the client. Meanwhile it asks the member for progress if the client does. A
     /// large response of a feed comes with the memory for the client's copy. Any other has that in its bytes.
-    pub async fn next(
+    pub(crate) async fn next(
         &mut self,
         progress_wanted: &Notify,
     ) -> Result<(WatchResponse, Option<MemoryGuard>), Status> {

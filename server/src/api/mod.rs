@@ -31,7 +31,8 @@ use cairn_member::{Member, peer::replication::repair::StoreReceiver};
 use gate::CertificateGate;
 use grpc::logins::LoginLimiter;
 use parking_lot::Mutex;
-pub use router::{Router, serve};
+pub(crate) use router::Router;
+pub use router::serve;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -53,11 +54,11 @@ pub enum ListenerRole {
 }
 
 impl ListenerRole {
-    pub fn serves_grpc(self) -> bool {
+    pub(crate) fn serves_grpc(self) -> bool {
         matches!(self, ListenerRole::Client | ListenerRole::ClientGrpc)
     }
 
-    pub fn serves_client_http(self) -> bool {
+    pub(crate) fn serves_client_http(self) -> bool {
         matches!(self, ListenerRole::Client | ListenerRole::ClientHttp)
     }
 
@@ -141,7 +142,7 @@ pub struct ApiState {
 /// A reason why the member should not get requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
-pub enum UnhealthyReason {
+pub(crate) enum UnhealthyReason {
     Starting = 1,
     Defragmenting = 2,
     /// A write to the WAL hangs.
@@ -270,7 +271,7 @@ impl ApiState {
     }
 
     /// Lets peers talk to the member, which now runs.
-    pub fn admit_peers(&self, member: Member) {
+    pub(crate) fn admit_peers(&self, member: Member) {
         assert!(self.running.set(member).is_ok(), "a member begins to run once");
         if let Some(gate) = &self.gate {
             gate.open();
@@ -278,7 +279,7 @@ impl ApiState {
     }
 
     /// Sets the object that serves peers while the member receives another store.
-    pub fn take_store(&self, store_receiver: Arc<StoreReceiver>) {
+    pub(crate) fn take_store(&self, store_receiver: Arc<StoreReceiver>) {
         assert!(self.store_receiver.set(store_receiver).is_ok(), "a process gets one store at most");
     }
 
@@ -303,7 +304,7 @@ impl ApiState {
     }
 
     /// Returns the TLS settings of a listener.
-    pub fn tls_of(&self, role: ListenerRole) -> Option<&Arc<ListenerTls>> {
+    pub(crate) fn tls_of(&self, role: ListenerRole) -> Option<&Arc<ListenerTls>> {
         if role == ListenerRole::Peer { self.tls.peer.as_ref() } else { self.tls.client.as_ref() }
     }
 
@@ -348,7 +349,8 @@ impl ApiState {
         self.leaderless.subscribe()
     }
 
-    pub fn set_leaderless(&self, leaderless: bool) {
+    #[cfg(test)]
+    pub(crate) fn set_leaderless(&self, leaderless: bool) {
         send_if_changed(&self.leaderless, leaderless);
     }
 
@@ -357,7 +359,7 @@ impl ApiState {
     }
 
     /// Sets or clears a reason. A single reason is enough to make the member unhealthy.
-    pub fn set_unhealthy(&self, reason: UnhealthyReason, is_set: bool) {
+    pub(crate) fn set_unhealthy(&self, reason: UnhealthyReason, is_set: bool) {
         let mut reasons = self.unhealthy.lock();
         *reasons = if is_set { *reasons | reason as u8 } else { *reasons & !(reason as u8) };
         // This happens under the lock, so two callers cannot send their results in the wrong order.
@@ -375,7 +377,7 @@ fn send_if_changed(sender: &watch::Sender<bool>, value: bool) {
 }
 
 /// Waits until a switch is on or its sender is gone.
-pub async fn wait_until_true(switch: &mut watch::Receiver<bool>) {
+pub(crate) async fn wait_until_true(switch: &mut watch::Receiver<bool>) {
     // The result borrows the switch, so it must be dropped before the caller's next await.
     drop(switch.wait_for(|on| *on).await);
 }

@@ -29,7 +29,7 @@ const BROWSER_AT_PEER_PORT_ERROR: &str = "the peer port serves no browser: use t
 
 /// What the requests of one connection have in common.
 #[derive(Clone)]
-pub struct Router {
+pub(crate) struct Router {
     pub front: Arc<ApiState>,
     pub role: ListenerRole,
     pub remote: RemoteClient,
@@ -39,7 +39,7 @@ pub struct Router {
 impl Router {
     /// Serves an HTTP/2 request. A gRPC call begins straight from its headers.
     #[inline]
-    pub fn route_http2(
+    pub(crate) fn route_http2(
         &self,
         head: &RequestHead,
         upload: IncomingBody,
@@ -70,7 +70,10 @@ impl Router {
     }
 
     /// Serves any request.
-    pub fn route(self, mut request: Request<IncomingBody>) -> BoxFuture<'static, Response<ResponseBody>> {
+    pub(crate) fn route(
+        self,
+        mut request: Request<IncomingBody>,
+    ) -> BoxFuture<'static, Response<ResponseBody>> {
         let Router { front: api, role, remote, connection } = self;
         let is_grpc = is_grpc(request.headers().get(CONTENT_TYPE).map(HeaderValue::as_bytes));
         if !is_grpc {

@@ -60,7 +60,7 @@ struct CallNotes {
 }
 
 impl CallAudit {
-    pub fn new(log: Arc<AuditLog>, origin: CallOrigin) -> CallAudit {
+    pub(crate) fn new(log: Arc<AuditLog>, origin: CallOrigin) -> CallAudit {
         let mut notes = CallNotes::default();
         if matches!(origin.rpc.policy().audit, Audit::Dump | Audit::Digest) {
             notes.operations.add(AuditOperation::Get, &ALL_KEYS, &ALL_KEYS, &[]);
@@ -70,7 +70,7 @@ impl CallAudit {
 
     /// Notes that the request has arrived. Waits until the audit log can take its lines, unless the policy exempts the
     /// call.
-    pub async fn admit(&self, request_bytes: usize) {
+    pub(crate) async fn admit(&self, request_bytes: usize) {
         self.note(|notes| notes.request_bytes = request_bytes as u64);
         if !matches!(self.rule(), Audit::Probe | Audit::Login) {
             self.wait_for_capacity().await;
@@ -78,24 +78,24 @@ impl CallAudit {
     }
 
     /// Waits until the audit log can take more lines.
-    pub async fn wait_for_capacity(&self) {
+    pub(crate) async fn wait_for_capacity(&self) {
         self.log.wait_for_capacity().await;
     }
 
     /// Notes the only operation of the call. A call that is executed again notes it again.
-    pub fn note_operation(&self, op: AuditOperation, key: &Bytes, range_end: &Bytes) {
+    pub(crate) fn note_operation(&self, op: AuditOperation, key: &Bytes, range_end: &Bytes) {
         self.note_operations(|operations| operations.add(op, key, range_end, &[]));
     }
 
-    pub fn note_put(&self, put: &pb::PutRequest) {
+    pub(crate) fn note_put(&self, put: &pb::PutRequest) {
         self.note_operations(|operations| operations.add_put(put, &[]));
     }
 
-    pub fn note_delete(&self, delete: &pb::DeleteRangeRequest) {
+    pub(crate) fn note_delete(&self, delete: &pb::DeleteRangeRequest) {
         self.note_operations(|operations| operations.add_delete(delete, &[]));
     }
 
-    pub fn note_txn(&self, txn: &pb::TxnRequest) {
+    pub(crate) fn note_txn(&self, txn: &pb::TxnRequest) {
         self.note_operations(|operations| operations.add_txn(txn, &mut Vec::new()));
     }
 
@@ -106,27 +106,27 @@ impl CallAudit {
         });
     }
 
-    pub fn note_failed_login(&self) {
+    pub(crate) fn note_failed_login(&self) {
         self.note(|notes| notes.is_failed_login = true);
     }
 
     /// Notes the true code of an error, which the client will not get (LOCK-11).
-    pub fn note_hidden_code(&self, code: u32) {
+    pub(crate) fn note_hidden_code(&self, code: u32) {
         self.note(|notes| notes.hidden_code = Some(code));
     }
 
-    pub fn note_user(&self, user: Option<Arc<str>>) {
+    pub(crate) fn note_user(&self, user: Option<Arc<str>>) {
         if let Some(user) = user.filter(|user| !user.is_empty()) {
             self.late_user.get_or_init(|| user);
         }
     }
 
-    pub fn note_target(&self, target: impl ToString) {
+    pub(crate) fn note_target(&self, target: impl ToString) {
         self.note(|notes| notes.target = Some(target.to_string().chars().take(TARGET_CHARS_MAX).collect()));
     }
 
     /// Notes the user, role or member that an encoded request is about.
-    pub fn note_request(&self, message: &Bytes) {
+    pub(crate) fn note_request(&self, message: &Bytes) {
         if message.len() > DESCRIBED_BYTES_MAX {
             return;
         }
@@ -139,7 +139,7 @@ impl CallAudit {
         self.note(|notes| notes.is_change = changes_alarm);
     }
 
-    pub fn note_result(&self, header: Option<&pb::ResponseHeader>, deleted: Option<i64>) {
+    pub(crate) fn note_result(&self, header: Option<&pb::ResponseHeader>, deleted: Option<i64>) {
         self.note(|notes| {
             notes.revision = header.map(|header| header.revision);
             if let Some(deleted) = deleted {
@@ -149,7 +149,7 @@ impl CallAudit {
     }
 
     /// Drops the operations of the branches that did not run.
-    pub fn note_txn_result(&self, done: &TxnDone) {
+    pub(crate) fn note_txn_result(&self, done: &TxnDone) {
         self.note(|notes| {
             notes.revision = Some(done.revision);
             notes.operations.retain_executed(done);
@@ -157,12 +157,18 @@ impl CallAudit {
     }
 
     /// Writes the line of a watcher that a stream has made or refused.
-    pub fn record_watcher(&self, key: &Bytes, range_end: &Bytes, revision: Option<i64>, code: u32) {
+    pub(crate) fn record_watcher(&self, key: &Bytes, range_end: &Bytes, revision: Option<i64>, code: u32) {
         self.record(KeyOperation::new(AuditOperation::Watch, key, range_end), revision, code);
     }
 
     /// Writes the line of a key that the member deletes for a caller who has left. `deleted` is `None` after an error.
-    pub fn record_deletion(&self, key: &Bytes, deleted: Option<u64>, revision: Option<i64>, code: u32) {
+    pub(crate) fn record_deletion(
+        &self,
+        key: &Bytes,
+        deleted: Option<u64>,
+        revision: Option<i64>,
+        code: u32,
+    ) {
         let mut deletion = KeyOperation::new(AuditOperation::Delete, key, &Bytes::new());
         deletion.deleted = deleted;
         self.record(deletion, revision, code);
@@ -175,12 +181,12 @@ impl CallAudit {
     }
 
     /// Writes no line for the call, because a peer has executed it.
-    pub fn discard(&self) {
+    pub(crate) fn discard(&self) {
         self.notes.lock().take();
     }
 
     /// Writes the lines of the call, unless that was done.
-    pub fn finish(&self, code: u32, response_bytes: usize) {
+    pub(crate) fn finish(&self, code: u32, response_bytes: usize) {
         let Some(notes) = self.notes.lock().take() else { return };
         let code = notes.hidden_code.unwrap_or(code);
         let has_call_line = self.rule() != Audit::Keys || notes.operations.0.is_empty();

@@ -83,7 +83,7 @@ pub(crate) struct AuditLog {
 
 impl AuditLog {
     /// Opens the file and starts its thread. Returns `None` if the flags name no file.
-    pub fn open(flags: &FlagValues) -> Result<Option<Arc<AuditLog>>, AuditError> {
+    pub(crate) fn open(flags: &FlagValues) -> Result<Option<Arc<AuditLog>>, AuditError> {
         let rules = AuditRules::parse(flags.audit_level.clone(), flags.audit_prefix_levels.clone())?;
         let Some(path) = flags.audit_log.clone() else {
             let needs_file = flags.audit_blocking || !flags.audit_prefix_levels.is_empty();
@@ -105,12 +105,12 @@ impl AuditLog {
 
     /// Holds a new call back while many lines wait for a disk that takes them. With `--audit-log-blocking` it also
     /// waits for a disk that hangs or fails.
-    pub async fn wait_for_capacity(&self) {
+    pub(crate) async fn wait_for_capacity(&self) {
         self.queue.wait_for_capacity().await;
     }
 
     /// Logs the keys that a lease's expiry or revocation has deleted.
-    pub fn record_lease_end(&self, lease: &EndedLease, deletions: &[Event]) {
+    pub(crate) fn record_lease_end(&self, lease: &EndedLease, deletions: &[Event]) {
         let line = AuditLine {
             time: timestamp().into(),
             user: lease.user.as_deref().unwrap_or_default().into(),
@@ -130,13 +130,17 @@ impl AuditLog {
     }
 
     /// Returns the level, and those of prefixes.
-    pub fn level_texts(&self) -> (String, Vec<String>) {
+    pub(crate) fn level_texts(&self) -> (String, Vec<String>) {
         let rules = self.rules.read();
         (rules.level.clone(), rules.prefix_levels.clone())
     }
 
     /// Changes the levels, and marks that in the file.
-    pub async fn set_levels(&self, level: String, prefix_levels: Vec<String>) -> Result<(), AuditError> {
+    pub(crate) async fn set_levels(
+        &self,
+        level: String,
+        prefix_levels: Vec<String>,
+    ) -> Result<(), AuditError> {
         let new = AuditRules::parse(level.clone(), prefix_levels.clone())?;
         let (old_level, old_prefix_levels) = self.level_texts();
         if old_level == level && old_prefix_levels == prefix_levels {
@@ -165,22 +169,22 @@ impl AuditLog {
     }
 
     /// Lets the writer reopen the file.
-    pub fn reopen(&self) {
+    pub(crate) fn reopen(&self) {
         self.queue.push(QueueEntry::Reopen);
     }
 
     /// Ends the run with a mark, after all lines that are queued. Returns whether the disk has taken them in time.
-    pub async fn close(&self, deadline: Instant) -> bool {
+    pub(crate) async fn close(&self, deadline: Instant) -> bool {
         self.queue.push(QueueEntry::Stop);
         let deadline = deadline.max(Instant::now() + CLOSE_TIMEOUT_MIN);
         timeout_at(deadline, self.queue.flush()).await.unwrap_or(false)
     }
 
-    pub fn dropped_lines(&self) -> u64 {
+    pub(crate) fn dropped_lines(&self) -> u64 {
         self.queue.dropped_lines()
     }
 
-    pub fn render_metrics(&self) -> String {
+    pub(crate) fn render_metrics(&self) -> String {
         let mut text = MetricsText::default();
         text.counter(
             "cairn_audit_lines_total",
@@ -196,7 +200,7 @@ impl AuditLog {
     }
 
     /// Searches the file and its rotated files. One search runs at a time.
-    pub async fn search(self: &Arc<Self>, query: AuditQuery) -> AuditResult {
+    pub(crate) async fn search(self: &Arc<Self>, query: AuditQuery) -> AuditResult {
         if self.position.get().is_none() {
             return AuditResult { error: "it is still starting".into(), ..Default::default() };
         }

@@ -45,7 +45,7 @@ pub(super) struct AuditOutput {
 
 impl AuditOutput {
     /// The file and its backups together get `bytes_max`. With 0 the file is never rotated.
-    pub fn open(path: &Path, bytes_max: u64, queue: Arc<LineQueue>) -> io::Result<AuditOutput> {
+    pub(super) fn open(path: &Path, bytes_max: u64, queue: Arc<LineQueue>) -> io::Result<AuditOutput> {
         let mut file = LogFile::open(path)?;
         let is_regular = file.metadata()?.is_file();
         let file_bytes_max = (is_regular && bytes_max > 0).then_some(bytes_max / (BACKUPS as u64 + 1));
@@ -71,17 +71,17 @@ impl AuditOutput {
         })
     }
 
-    pub fn file_bytes_max(&self) -> Option<u64> {
+    pub(super) fn file_bytes_max(&self) -> Option<u64> {
         self.file_bytes_max
     }
 
     /// Returns why the file needs a mark, if it does. The caller writes one.
-    pub fn take_missing_mark(&mut self) -> Option<MarkEvent> {
+    pub(crate) fn take_missing_mark(&mut self) -> Option<MarkEvent> {
         self.missing_mark.take()
     }
 
     /// Continues in the file that has the path now, if another process has renamed, removed or truncated the open one.
-    pub fn follow_path(&mut self) {
+    pub(crate) fn follow_path(&mut self) {
         while let Err(error) = self.wait_for_disk(AuditOutput::try_follow_path) {
             self.pause_after(&error);
         }
@@ -89,7 +89,7 @@ impl AuditOutput {
     }
 
     /// Reopens a pipe or a device. A regular file needs no signal for that.
-    pub fn reopen(&mut self) {
+    pub(super) fn reopen(&mut self) {
         if self.is_regular {
             self.renewal_failed_at = None;
         } else if let Err(error) = self.wait_for_disk(AuditOutput::reopen_file) {
@@ -98,7 +98,7 @@ impl AuditOutput {
     }
 
     /// Begins a new file if the open one cannot take `bytes` more.
-    pub fn rotate_if_full(&mut self, bytes: usize) {
+    pub(crate) fn rotate_if_full(&mut self, bytes: usize) {
         if !self.file.is_full_with(bytes as u64) || !self.may_renew() {
             return;
         }
@@ -111,7 +111,7 @@ impl AuditOutput {
     }
 
     /// Returns once the file has taken all these lines.
-    pub fn write(&mut self, lines: &[u8]) {
+    pub(super) fn write(&mut self, lines: &[u8]) {
         let mut written = 0;
         while written < lines.len() {
             match self.wait_for_disk(|output| output.write_some(&lines[written..])) {
@@ -130,7 +130,7 @@ impl AuditOutput {
         }
     }
 
-    pub fn sync(&mut self) {
+    pub(super) fn sync(&mut self) {
         if self.is_regular
             && let Err(error) = self.file.sync()
         {

@@ -94,7 +94,7 @@ pub(super) struct AuditedKey {
 
 impl AuditedKey {
     /// Copies the keys, because a slice would keep the whole request with its values.
-    pub fn new(op: AuditOperation, key: &[u8], range_end: &[u8], count: Option<u64>) -> AuditedKey {
+    pub(super) fn new(op: AuditOperation, key: &[u8], range_end: &[u8], count: Option<u64>) -> AuditedKey {
         let copied = |key: &[u8]| Box::from(&key[..key.len().min(KEY_BYTES_MAX)]);
         AuditedKey { op, key: copied(key), range_end: copied(range_end), count }
     }
@@ -102,7 +102,7 @@ impl AuditedKey {
 
 impl QueueEntry {
     /// Returns what the entry counts for in the queue.
-    pub fn totals(&self) -> EntryTotals {
+    pub(super) fn totals(&self) -> EntryTotals {
         let mut bytes = size_of::<QueueEntry>();
         if let QueueEntry::Lines(group) = self {
             let line = &group.line;
@@ -118,7 +118,7 @@ impl QueueEntry {
 }
 
 impl EntryTotals {
-    pub fn add(&mut self, other: EntryTotals) {
+    pub(super) fn add(&mut self, other: EntryTotals) {
         self.entries += other.entries;
         self.bytes += other.bytes;
     }
@@ -135,7 +135,7 @@ impl DiskState {
 }
 
 impl LineQueue {
-    pub fn new(is_blocking: bool) -> LineQueue {
+    pub(super) fn new(is_blocking: bool) -> LineQueue {
         LineQueue {
             is_blocking,
             state: Mutex::default(),
@@ -144,7 +144,7 @@ impl LineQueue {
         }
     }
 
-    pub fn push_lines(&self, group: LineGroup) {
+    pub(crate) fn push_lines(&self, group: LineGroup) {
         let count = group.keys.len().max(1) as u64;
         let entry = QueueEntry::Lines(Box::new(group));
         let totals = entry.totals();
@@ -165,47 +165,47 @@ impl LineQueue {
     }
 
     /// Adds an entry that is never dropped.
-    pub fn push(&self, entry: QueueEntry) {
+    pub(super) fn push(&self, entry: QueueEntry) {
         let totals = entry.totals();
         self.append(&mut self.state.lock(), entry, totals);
     }
 
     /// Waits until the writer has worked the queue down to its bound. Lines that come meanwhile do not count, so calls
     /// go on in the order in which they came. Only with `--audit-log-blocking` does it wait for a disk that has stalled.
-    pub async fn wait_for_capacity(&self) {
+    pub(crate) async fn wait_for_capacity(&self) {
         let bytes = self.state.lock().queued.bytes.saturating_sub(QUEUE_BYTES_MAX);
         self.wait_until_written(bytes, self.is_blocking).await;
     }
 
     /// Waits for all entries that are queued. Returns false if the disk stalls before it has them.
-    pub async fn flush(&self) -> bool {
+    pub(super) async fn flush(&self) -> bool {
         let bytes = self.state.lock().queued.bytes;
         self.wait_until_written(bytes, false).await
     }
 
-    pub fn dropped_lines(&self) -> u64 {
+    pub(super) fn dropped_lines(&self) -> u64 {
         self.state.lock().dropped_lines
     }
 
     /// Gives the writer all entries. If there are none, waits up to `timeout` for one.
-    pub fn take(&self, timeout: Duration) -> Vec<QueueEntry> {
+    pub(super) fn take(&self, timeout: Duration) -> Vec<QueueEntry> {
         let mut state = self.state.lock();
         self.filled.wait_while_for(&mut state, |state| state.entries.is_empty(), timeout);
         mem::take(&mut state.entries)
     }
 
     /// Returns whether so much is queued that the writer must not pause.
-    pub fn is_filling(&self) -> bool {
+    pub(crate) fn is_filling(&self) -> bool {
         self.waiting(&self.state.lock()).bytes >= ENTRY_BYTES_MAX
     }
 
-    pub fn note_written(&self, totals: EntryTotals) {
+    pub(crate) fn note_written(&self, totals: EntryTotals) {
         if totals.entries > 0 {
             self.written.send_modify(|written| written.add(totals));
         }
     }
 
-    pub fn set_disk_state(&self, disk: DiskState) {
+    pub(crate) fn set_disk_state(&self, disk: DiskState) {
         self.state.lock().disk = disk;
     }
 

@@ -21,7 +21,7 @@ pub(super) struct MemberAddresses {
 
 impl MemberAddresses {
     /// `host` returns the machine's own address.
-    pub fn new(
+    pub(super) fn new(
         read: &FlagReader<'_>,
         host: impl FnOnce() -> Option<IpAddr>,
         warnings: &mut Vec<ConfigWarning>,
@@ -45,7 +45,7 @@ impl MemberAddresses {
         Ok(all)
     }
 
-    pub fn check(&self, read: &FlagReader<'_>) -> Result<(), ConfigError> {
+    pub(super) fn check(&self, read: &FlagReader<'_>) -> Result<(), ConfigError> {
         let has = |flag| read.raw.text(flag).is_some();
         // In a config file, etcd does not require the second URL if the first is set.
         if !read.raw.is_of_file() && has("listen-client-urls") && !has("advertise-client-urls") {

@@ -21,11 +21,11 @@ use std::{
 use tokio::runtime::Builder;
 
 /// The warning for the default name (BO-15).
-pub const NAME_ADVICE: &str = "it isn't recommended to use default name, please set a value for --name. Note that \
+pub(crate) const NAME_ADVICE: &str = "it isn't recommended to use default name, please set a value for --name. Note that \
                                etcd might run into issue when multiple members have the same default name";
 
 /// Returns the address from which this machine reaches others, IPv4 if it has one. Sends no packet.
-pub fn default_host() -> Option<IpAddr> {
+pub(crate) fn default_host() -> Option<IpAddr> {
     // The kernel looks up the route when a socket is connected. These addresses are reserved for documentation.
     const ELSEWHERE: [(IpAddr, IpAddr); 2] = [
         (IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V4(Ipv4Addr::new(198, 51, 100, 1))),
@@ -40,7 +40,7 @@ pub fn default_host() -> Option<IpAddr> {
 
 /// If a member listens on all addresses and advertises `default`, it advertises the machine's address instead. Returns
 /// that address.
-pub fn announce_host(
+pub(crate) fn announce_host(
     announced: &mut [String],
     default: &str,
     listen: &[ListenUrl],
@@ -64,7 +64,7 @@ pub fn announce_host(
 
 /// Returns the members of a new cluster by name, each with its peer URLs (BO-2, BO-3). If no list was given, that is
 /// only this member.
-pub fn initial_cluster(
+pub(super) fn initial_cluster(
     options: &DaemonOptions,
     listed: Option<&str>,
 ) -> Result<BTreeMap<String, Vec<String>>, ConfigError> {
@@ -77,7 +77,7 @@ pub fn initial_cluster(
 }
 
 /// Checks a list of members (BO-2, BO-3).
-pub fn parse_members(
+pub(crate) fn parse_members(
     options: &DaemonOptions,
     text: &str,
 ) -> Result<BTreeMap<String, Vec<String>>, ConfigError> {
@@ -109,7 +109,7 @@ pub fn parse_members(
 }
 
 /// Returns the peer URLs in `--initial-cluster` of the other members, except those that cannot be parsed.
-pub fn others_named(options: &DaemonOptions, text: &str) -> Vec<String> {
+pub(crate) fn others_named(options: &DaemonOptions, text: &str) -> Vec<String> {
     let entries = parse_list(text);
     let named = entries.iter().filter_map(|entry| entry.split_once('='));
     let others = named.map(|(name, url)| (name, urls::printed(url))).filter(|(name, url)| {

@@ -9,7 +9,7 @@ use std::io::Read as _;
 
 #[derive(Debug, thiserror::Error)]
 #[error("line {line} is not UTF-8: save the file as UTF-8")]
-pub struct EncodingError {
+pub(crate) struct EncodingError {
     line: usize,
 }
 
@@ -17,7 +17,7 @@ pub struct EncodingError {
 ///
 /// # Errors
 /// If the encoding is another one. The error names the line, and says what to do.
-pub fn decode(bytes: &[u8]) -> Result<String, EncodingError> {
+pub(crate) fn decode(bytes: &[u8]) -> Result<String, EncodingError> {
     let mut text = String::new();
     let mut decoder = DecodeReaderBytesBuilder::new().strip_bom(true).utf8_passthru(true).build(bytes);
     match decoder.read_to_string(&mut text) {

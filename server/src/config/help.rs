@@ -117,7 +117,7 @@ pub fn version_as_etcd() -> String {
 }
 
 /// Returns Go's name for the architecture.
-pub const fn go_arch() -> &'static str {
+pub(crate) const fn go_arch() -> &'static str {
     if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" }
 }
 

@@ -53,9 +53,9 @@ use tls::TlsConfig;
 
 /// The default limit of streams in one connection. API servers open thousands. etcd's default, 2^32-1, is no limit at
 /// all.
-pub const CONCURRENT_STREAMS_DEFAULT: u32 = 32768;
+pub(crate) const CONCURRENT_STREAMS_DEFAULT: u32 = 32768;
 /// A gRPC message may exceed `--max-request-bytes` by this much (LIMIT-2).
-pub const MESSAGE_OVERHEAD_BYTES: usize = 512 * 1024;
+pub(crate) const MESSAGE_OVERHEAD_BYTES: usize = 512 * 1024;
 
 /// The options of the daemon. The fields of `member` can be used as its own.
 ///
@@ -246,7 +246,7 @@ impl DaemonOptions {
     }
 
     /// Returns true if the member dials others with a certificate that none of its listeners uses.
-    pub fn dials_with_another(&self) -> bool {
+    pub(crate) fn dials_with_another(&self) -> bool {
         let listening = self.peer_tls.as_ref().map(|tls| (&tls.settings.cert, &tls.settings.key));
         let dialling = self.dialled_tls.as_ref().and_then(|dialled| dialled.shown.as_ref());
         dialling.is_some_and(|(cert, key)| listening != Some((cert, key)))

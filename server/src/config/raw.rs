@@ -26,7 +26,7 @@ const V2_STAGES: [&str; 4] = ["write-only", "write-only-skip-check", "write-only
 
 /// The source of a value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ValueSource {
+pub(crate) enum ValueSource {
     CommandLine,
     Environment,
     File,
@@ -325,7 +325,7 @@ impl RawConfig {
     }
 
     /// Returns true if the settings come from a config file.
-    pub fn is_of_file(&self) -> bool {
+    pub(crate) fn is_of_file(&self) -> bool {
         self.values.values().any(|(_, source)| *source == ValueSource::File)
     }
 

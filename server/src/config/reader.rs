@@ -17,39 +17,39 @@ pub(super) struct FlagReader<'a> {
 }
 
 impl<'a> FlagReader<'a> {
-    pub fn text(&self, name: &str) -> &'a str {
+    pub(super) fn text(&self, name: &str) -> &'a str {
         self.raw.text(name).unwrap_or_else(|| {
             FLAGS.iter().find(|flag| flag.name == name).expect("a flag of the table").default
         })
     }
 
-    pub fn bool(&self, name: &str) -> bool {
+    pub(super) fn bool(&self, name: &str) -> bool {
         parse_bool(self.text(name)).expect("checked as given")
     }
 
-    pub fn uint(&self, name: &str) -> u64 {
+    pub(crate) fn uint(&self, name: &str) -> u64 {
         parse_uint(self.text(name)).expect("checked as given")
     }
 
-    pub fn int(&self, name: &str) -> i64 {
+    pub(crate) fn int(&self, name: &str) -> i64 {
         parse_int(self.text(name)).expect("checked as given")
     }
 
-    pub fn duration(&self, name: &str) -> Result<Duration, ConfigError> {
+    pub(super) fn duration(&self, name: &str) -> Result<Duration, ConfigError> {
         let ns = parse_duration_ns(self.text(name)).expect("checked as given");
         u64::try_from(ns)
             .map(Duration::from_nanos)
             .map_err(|_| ConfigError(format!("--{name}={} must not be negative", self.text(name))))
     }
 
-    pub fn listeners(&self, name: &str) -> Result<Vec<ListenUrl>, ConfigError> {
+    pub(super) fn listeners(&self, name: &str) -> Result<Vec<ListenUrl>, ConfigError> {
         parse_list(self.text(name))
             .iter()
             .map(|url| url.parse::<ListenUrl>().map_err(|reason| ConfigError(format!("--{name}: {reason}"))))
             .collect()
     }
 
-    pub fn announced(&self, name: &str) -> Result<Vec<String>, ConfigError> {
+    pub(super) fn announced(&self, name: &str) -> Result<Vec<String>, ConfigError> {
         let urls = parse_list(self.text(name));
         for url in &urls {
             urls::validate_url(url).map_err(|reason| ConfigError(format!("--{name}: {reason}")))?;

@@ -273,7 +273,7 @@ pub(crate) struct ListenPort<'a> {
 }
 
 impl<'a> ListenPort<'a> {
-    pub fn of_clients(options: &'a DaemonOptions) -> ListenPort<'a> {
+    pub(crate) fn of_clients(options: &'a DaemonOptions) -> ListenPort<'a> {
         ListenPort {
             names: &CLIENT,
             urls: options.listen_client.iter().chain(&options.listen_client_http).collect(),
@@ -282,7 +282,7 @@ impl<'a> ListenPort<'a> {
         }
     }
 
-    pub fn of_peers(options: &'a DaemonOptions) -> ListenPort<'a> {
+    pub(crate) fn of_peers(options: &'a DaemonOptions) -> ListenPort<'a> {
         ListenPort {
             names: &PEER,
             urls: options.listen_peer.iter().collect(),
@@ -293,7 +293,7 @@ impl<'a> ListenPort<'a> {
 
     /// Returns the URLs that serve callers without a certificate. One that only this machine can reach counts only if
     /// the operator has asked for certificates in vain.
-    pub fn open_urls(&self) -> Vec<String> {
+    pub(crate) fn open_urls(&self) -> Vec<String> {
         let has_trusted_ca = self.tls.is_some_and(|tls| tls.settings.authorities.is_some());
         let unchecked = self.urls.iter().filter(|url| !(url.secure && has_trusted_ca));
         unchecked

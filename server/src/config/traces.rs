@@ -8,7 +8,7 @@
 use super::{ConfigError, FlagReader, refuse};
 
 /// The sampling rate counts calls in this many.
-pub const RATE_MAX: u64 = 1_000_000;
+pub(crate) const RATE_MAX: u64 = 1_000_000;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TracingConfig {

@@ -18,7 +18,7 @@ use yaml_rust2::{
 const DEPTH_MAX: usize = 64;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum ConfigNode {
+pub(crate) enum ConfigNode {
     Null,
     Scalar(String),
     List(Vec<Rc<ConfigNode>>),

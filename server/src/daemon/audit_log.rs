@@ -46,7 +46,7 @@ pub(super) struct AuditFollower {
 
 impl AuditFollower {
     /// Begins the run's lines, or notes that it has none. Then follows the settings in the background.
-    pub async fn start(self, tasks: &mut JoinSet<()>) {
+    pub(super) async fn start(self, tasks: &mut JoinSet<()>) {
         let mut changes = self.member.watch_registry();
         let mut own_tasks = JoinSet::new();
         self.follow().await;

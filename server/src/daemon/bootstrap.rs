@@ -36,7 +36,7 @@ use tracing::debug;
 const APPLY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How a member begins.
-pub struct BootstrapPlan {
+pub(super) struct BootstrapPlan {
     pub start: StartMode,
     /// True if it bootstraps a cluster and has no store yet.
     pub fresh: bool,
@@ -46,7 +46,7 @@ pub struct BootstrapPlan {
 
 /// Why a member cannot begin, and what to do.
 #[derive(Debug, thiserror::Error)]
-pub enum BootstrapError {
+pub(super) enum BootstrapError {
     #[error(
         "--force-new-cluster needs the data of a member, and there is none in {0}: name the data directory of one, or \
          begin without the flag"
@@ -91,13 +91,16 @@ pub enum BootstrapError {
 }
 
 impl BootstrapError {
-    pub fn already_bootstrapped(options: &DaemonOptions, id: MemberId, url: &str) -> BootstrapError {
+    pub(crate) fn already_bootstrapped(options: &DaemonOptions, id: MemberId, url: &str) -> BootstrapError {
         BootstrapError::AlreadyBootstrapped { id, data_dir: options.data_dir.clone(), url: url.to_owned() }
     }
 }
 
 /// Decides how this member begins.
-pub async fn plan(options: &DaemonOptions, dialer: &PeerDialer) -> Result<BootstrapPlan, BootstrapError> {
+pub(super) async fn plan(
+    options: &DaemonOptions,
+    dialer: &PeerDialer,
+) -> Result<BootstrapPlan, BootstrapError> {
     if options.has_member() {
         let mut plan = BootstrapPlan { fresh: false, ..founding_plan(options) };
         if !options.found_cluster {
@@ -135,7 +138,11 @@ pub async fn plan(options: &DaemonOptions, dialer: &PeerDialer) -> Result<Bootst
 }
 
 /// Returns the members that the member at `url` knows and their cluster's id, or `None` if it does not respond.
-pub async fn members_at(dialer: &PeerDialer, url: &str, timeout: Duration) -> Option<(Vec<Member>, u64)> {
+pub(super) async fn members_at(
+    dialer: &PeerDialer,
+    url: &str,
+    timeout: Duration,
+) -> Option<(Vec<Member>, u64)> {
     let fetched = fetch_members(dialer, url, timeout).await;
     fetched.inspect_err(|error| debug!(url, %error, "a listed member does not respond")).ok()
 }
@@ -151,17 +158,17 @@ fn is_added(options: &DaemonOptions, own: MemberId, member: &Member) -> bool {
 }
 
 /// Returns the URLs from which an initial member's id is derived.
-pub fn founder_urls(options: &DaemonOptions) -> &[String] {
+pub(crate) fn founder_urls(options: &DaemonOptions) -> &[String] {
     options.initial_cluster.get(&options.name).map_or(&options.advertise_peer[..], |urls| urls)
 }
 
 /// Returns the peer URLs of each other member in `--initial-cluster`.
-pub fn other_peer_urls(options: &DaemonOptions) -> impl Iterator<Item = &Vec<String>> {
+pub(super) fn other_peer_urls(options: &DaemonOptions) -> impl Iterator<Item = &Vec<String>> {
     options.initial_cluster.iter().filter(|(name, _)| **name != options.name).map(|(_, urls)| urls)
 }
 
 /// Returns the name of each listed member, by each of its URLs.
-pub fn names_by_url(options: &DaemonOptions) -> BTreeMap<String, String> {
+pub(crate) fn names_by_url(options: &DaemonOptions) -> BTreeMap<String, String> {
     let each = |(name, urls): (&String, &Vec<String>)| {
         urls.iter().map(|url| (url.clone(), name.clone())).collect::<Vec<_>>()
     };
@@ -178,7 +185,10 @@ fn founding_plan(options: &DaemonOptions) -> BootstrapPlan {
 }
 
 /// Decides how this member joins a running cluster (BO-5, BO-6).
-pub async fn join(options: &DaemonOptions, dialer: &PeerDialer) -> Result<BootstrapPlan, BootstrapError> {
+pub(super) async fn join(
+    options: &DaemonOptions,
+    dialer: &PeerDialer,
+) -> Result<BootstrapPlan, BootstrapError> {
     let mut urls: Vec<&String> = other_peer_urls(options).flatten().collect();
     urls.sort_unstable();
     let begun = Instant::now();

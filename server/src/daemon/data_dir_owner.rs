@@ -27,7 +27,7 @@ use tracing::warn;
 
 /// Why a member cannot start in its data directory, and what to do.
 #[derive(Debug, thiserror::Error)]
-pub enum DataDirError {
+pub(super) enum DataDirError {
     #[error(
         "{dir} holds the data of {owner}, and this is {claimed}: name the data directory of {name} with --data-dir; if \
          that is lost, remove the member and add it again with an empty directory"
@@ -49,7 +49,10 @@ pub enum DataDirError {
 }
 
 /// Returns the configuration to start with. If the member has yet to join, it has the listed members.
-pub async fn check_owner(options: DaemonOptions, dialer: &PeerDialer) -> Result<DaemonOptions, DataDirError> {
+pub(super) async fn check_owner(
+    options: DaemonOptions,
+    dialer: &PeerDialer,
+) -> Result<DaemonOptions, DataDirError> {
     let dir = options.data_dir.join("member");
     let wal_dir = options.wal_dir.clone().unwrap_or_else(|| dir.join("wal"));
     if is_abandoned(&StdVfs, &dir)? {

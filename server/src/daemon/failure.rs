@@ -25,7 +25,7 @@ pub fn report_failure(log: &Log, status: ExitStatus, text: &str) -> DaemonExit {
 }
 
 /// Reports a refused configuration.
-pub fn report_bad_config(log: &Log, text: &str) -> DaemonExit {
+pub(crate) fn report_bad_config(log: &Log, text: &str) -> DaemonExit {
     log.write(
         LogLevel::Warn,
         Location::caller(),
@@ -36,7 +36,7 @@ pub fn report_bad_config(log: &Log, text: &str) -> DaemonExit {
 }
 
 /// Reports that the member did not start. etcd uses the same words for every cause.
-pub fn report_start_failure(log: &Log, status: ExitStatus, text: &str) -> DaemonExit {
+pub(crate) fn report_start_failure(log: &Log, status: ExitStatus, text: &str) -> DaemonExit {
     log.fatal("discovery failed", &fields(status, text));
     DaemonExit::Status(status)
 }
@@ -72,7 +72,7 @@ pub(super) fn status_of_start(error: &StartError) -> ExitStatus {
 }
 
 /// Returns the exit code for a running member that failed.
-pub fn status_of_failure(kind: FailureKind) -> ExitStatus {
+pub(crate) fn status_of_failure(kind: FailureKind) -> ExitStatus {
     match kind {
         FailureKind::DiskFull => ExitStatus::DiskFull,
         FailureKind::Damaged | FailureKind::StoreDamaged => ExitStatus::DataDamaged,

@@ -55,17 +55,22 @@ enum PassEnd {
 }
 
 impl PkiKeeper {
-    pub fn new(dir: PkiDir, member: Member, insight: Arc<Insight>, options: &DaemonOptions) -> PkiKeeper {
+    pub(super) fn new(
+        dir: PkiDir,
+        member: Member,
+        insight: Arc<Insight>,
+        options: &DaemonOptions,
+    ) -> PkiKeeper {
         PkiKeeper { pki: MemberPki { dir, member }, insight, hosts: super::tls::announced_hosts(options) }
     }
 
     /// Makes the first pass before the first client comes, unless that takes long.
-    pub async fn begin(&self) {
+    pub(super) async fn begin(&self) {
         // `run` repeats the pass, and logs its error.
         drop(timeout(FIRST_PASS_TIMEOUT, self.pass()).await);
     }
 
-    pub async fn run(self) {
+    pub(super) async fn run(self) {
         let mut changes = self.pki.member.watch_registry();
         let mut warnings = LogThrottle::new(WARNING_INTERVAL);
         loop {

@@ -32,7 +32,7 @@ pub(super) struct ListenerGroup {
 
 impl ListenerTasks {
     /// Starts the worker threads. They never end, so inside another program the caller's thread serves.
-    pub fn new(api: Arc<ApiState>, connections_max: usize) -> ListenerTasks {
+    pub(super) fn new(api: Arc<ApiState>, connections_max: usize) -> ListenerTasks {
         let workers = thread::available_parallelism().map_or(1, std::num::NonZero::get);
         let workers = if api.options().owns_process {
             (0..workers).map(|i| start_worker(i, &api.log)).collect()
@@ -48,7 +48,7 @@ impl ListenerTasks {
         }
     }
 
-    pub fn start(&mut self, listeners: Vec<Listener>) {
+    pub(super) fn start(&mut self, listeners: Vec<Listener>) {
         for listener in listeners {
             let api = self.api.clone();
             let workers = self.workers.clone();
@@ -61,7 +61,7 @@ impl ListenerTasks {
 
 impl ListenerGroup {
     /// Closes the listeners, and waits until their connections have ended. A second call waits for those that are left.
-    pub async fn close(&mut self) {
+    pub(super) async fn close(&mut self) {
         self.closing.send_replace(true);
         while let Some(task) = self.tasks.last_mut() {
             // A listener that panicked has already logged it.

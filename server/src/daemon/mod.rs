@@ -35,7 +35,7 @@ mod tls;
 pub use cairn_host::process::exit::DaemonExit;
 pub use forced::spent_force_variable;
 pub use launch::launch;
-pub use serve::{watch_disk_space, watch_log};
+pub use serve::watch_log;
 pub use stop::STOP_LIMIT;
 pub use takeover_command::run_takeover_command;
 

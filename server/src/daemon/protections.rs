@@ -26,7 +26,7 @@ pub(super) struct ProtectionMonitor {
 
 impl ProtectionMonitor {
     /// Tries what the member needs only later, and makes the first inspection.
-    pub async fn start(member: Member) -> ProtectionMonitor {
+    pub(super) async fn start(member: Member) -> ProtectionMonitor {
         if metrics::descriptors_used().is_none() {
             protections::report(Protection::PROC, "cannot list /proc/self/fd");
         }
@@ -40,7 +40,7 @@ impl ProtectionMonitor {
     }
 
     /// Inspects periodically, until the caller drops this future.
-    pub async fn run(mut self) {
+    pub(super) async fn run(mut self) {
         loop {
             sleep(INSPECTION_INTERVAL).await;
             self.inspect().await;

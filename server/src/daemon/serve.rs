@@ -149,7 +149,10 @@ pub async fn watch_log(api: Arc<ApiState>, mut hung: watch::Receiver<Option<Hung
 }
 
 /// Reports to the health service when the disk is full, until the member is gone.
-pub async fn watch_disk_space(api: Arc<ApiState>, mut shortage: watch::Receiver<Option<DiskShortage>>) {
+pub(crate) async fn watch_disk_space(
+    api: Arc<ApiState>,
+    mut shortage: watch::Receiver<Option<DiskShortage>>,
+) {
     shortage.mark_changed();
     while shortage.changed().await.is_ok() {
         let short = shortage.borrow_and_update().is_some();

@@ -74,7 +74,7 @@ struct JoinRequest {
 
 /// What a new machine reports about itself.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct JoiningMachine {
+pub(crate) struct JoiningMachine {
     pub peer_url: String,
     /// The ids of its keys, in the order of [`OwnCertificate::CALLING`].
     pub key_ids: [String; 2],
@@ -85,7 +85,7 @@ pub struct JoiningMachine {
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct JoinGrant {
+pub(crate) struct JoinGrant {
     pub authority: AuthorityPem,
     pub certificate_ttl_s: u64,
     /// The client URLs of the voters.
@@ -139,18 +139,18 @@ impl AttemptCounts {
 }
 
 /// The member's end.
-pub struct JoinServer {
+pub(crate) struct JoinServer {
     pub pki: PkiDir,
     attempts: Mutex<AttemptCounts>,
     redeeming: tokio::sync::Mutex<()>,
 }
 
-pub fn is_requested<S: AsyncRead + AsyncWrite + Unpin>(start: &StartHandshake<S>) -> bool {
+pub(crate) fn is_requested<S: AsyncRead + AsyncWrite + Unpin>(start: &StartHandshake<S>) -> bool {
     start.client_hello().alpn().is_some_and(|mut protocols| protocols.any(|protocol| protocol == PROTOCOL))
 }
 
 impl JoinServer {
-    pub fn new(pki: PkiDir) -> JoinServer {
+    pub(crate) fn new(pki: PkiDir) -> JoinServer {
         let attempts = Mutex::new(AttemptCounts { since: Instant::now(), by_address: BTreeMap::new() });
         JoinServer { pki, attempts, redeeming: Default::default() }
     }
@@ -158,7 +158,7 @@ impl JoinServer {
     /// Serves one caller. `member` is `None` while it starts. The caller sets the timeout.
     ///
     /// `on_decision` learns whether the caller gets the CA, before the caller does.
-    pub async fn serve<S>(
+    pub(crate) async fn serve<S>(
         self: Arc<Self>,
         start: StartHandshake<S>,
         address: Option<IpAddr>,
@@ -308,7 +308,7 @@ async fn record_machine(
 
 /// Why the caller got no grant. Each text follows the server's address.
 #[derive(Debug, thiserror::Error)]
-pub enum JoinError {
+pub(crate) enum JoinError {
     #[error("does not answer: {0}")]
     Io(#[from] io::Error),
     #[error("is not the peer port of a cluster that `cairn init` made")]
@@ -322,7 +322,7 @@ pub enum JoinError {
 }
 
 /// The new machine's end. The caller sets the timeout.
-pub async fn request_grant(
+pub(crate) async fn request_grant(
     stream: TcpStream,
     token: &JoinToken,
     claim: Secret,

@@ -86,22 +86,22 @@ impl Default for ListedClusters {
 }
 
 impl ListedClusters {
-    pub fn check(&self) -> Result<(), ListConflict> {
+    pub(crate) fn check(&self) -> Result<(), ListConflict> {
         self.conflict.lock().clone().map_or(Ok(()), Err)
     }
 
     /// Returns whether this member's cluster was given up in a recovery, so that its writes would be lost.
-    pub fn is_superseded(&self) -> bool {
+    pub(crate) fn is_superseded(&self) -> bool {
         self.is_superseded.load(Relaxed)
     }
 
-    pub fn has_conflict(&self) -> bool {
+    pub(crate) fn has_conflict(&self) -> bool {
         self.check().is_err_and(|conflict| conflict.peer_url().is_some())
     }
 
     /// Asks the listed members periodically, until the caller drops this future. It begins before the member has a
     /// quorum, because old volumes may return one by one. `is_open` tells whether the member serves clients.
-    pub async fn watch(
+    pub(crate) async fn watch(
         &self,
         file: &MembersFile,
         member: &Member,

@@ -73,12 +73,12 @@ pub(crate) struct MemberList {
 pub(crate) struct LastDeparture(Mutex<Option<Instant>>);
 
 impl LastDeparture {
-    pub fn record(&self) {
+    pub(crate) fn record(&self) {
         *self.0.lock() = Some(Instant::now());
     }
 
     /// If so, a removal is the answer to that proposal, and the cluster has all writes of this member.
-    pub fn is_recent(&self) -> bool {
+    pub(crate) fn is_recent(&self) -> bool {
         self.0.lock().is_some_and(|at| at.elapsed() < DEPARTURE_AGE_MAX)
     }
 }
@@ -93,7 +93,7 @@ struct StatefulSet {
 
 impl MemberList {
     /// Returns `None` without `--members-file`.
-    pub fn of(options: &DaemonOptions) -> Result<Option<MemberList>, ListError> {
+    pub(crate) fn of(options: &DaemonOptions) -> Result<Option<MemberList>, ListError> {
         let set_name = &options.flags.members_statefulset;
         let Some(path) = options.flags.members_file.clone() else {
             return if set_name.is_empty() { Ok(None) } else { Err(ListError::NoFile) };
@@ -113,16 +113,16 @@ impl MemberList {
         Ok(Some(MemberList { path, own_name, stateful_set: Some(stateful_set), last_departure }))
     }
 
-    pub fn own_name(&self) -> &str {
+    pub(crate) fn own_name(&self) -> &str {
         &self.own_name
     }
 
-    pub fn follows_stateful_set(&self) -> bool {
+    pub(crate) fn follows_stateful_set(&self) -> bool {
         self.stateful_set.is_some()
     }
 
     /// Returns whether this process has ever read the replica count.
-    pub fn knows_replicas(&self) -> bool {
+    pub(crate) fn knows_replicas(&self) -> bool {
         self.replicas().is_some()
     }
 
@@ -131,7 +131,7 @@ impl MemberList {
     }
 
     /// Returns the list as it was last known.
-    pub async fn read(&self) -> Result<InitialCluster, ListError> {
+    pub(crate) async fn read(&self) -> Result<InitialCluster, ListError> {
         let text = timeout(READ_TIMEOUT, self.read_file()).await.map_err(io::Error::from)??;
         let in_file = parse(&text)?;
         Ok(match self.stateful_set.as_ref().zip(self.replicas()) {
@@ -147,7 +147,7 @@ impl MemberList {
     }
 
     /// Like [`MemberList::read`], for a list that must have the member with this name.
-    pub async fn read_with(&self, name: &str) -> Result<InitialCluster, ListError> {
+    pub(crate) async fn read_with(&self, name: &str) -> Result<InitialCluster, ListError> {
         let listed = self.read().await?;
         match listed.contains_key(name) {
             true => Ok(listed),
@@ -157,7 +157,7 @@ impl MemberList {
     }
 
     /// Asks the API server for the replica count, if there is a StatefulSet.
-    pub async fn refresh(&self) -> Result<(), ListError> {
+    pub(crate) async fn refresh(&self) -> Result<(), ListError> {
         let Some(set) = &self.stateful_set else { return Ok(()) };
         let path = ObjectPath { group: "apis/apps/v1", resource: format!("statefulsets/{}/scale", set.name) };
         // Kubernetes omits a count of zero.
@@ -179,7 +179,7 @@ impl MemberList {
     }
 
     /// Returns the pods that a scale-down may have excluded, while they still have the cluster's data.
-    pub fn surplus_pods(&self, listed: &InitialCluster) -> InitialCluster {
+    pub(crate) fn surplus_pods(&self, listed: &InitialCluster) -> InitialCluster {
         let Some(set) = &self.stateful_set else { return InitialCluster::new() };
         let mut pods = set.pods(SUPPORTED_REPLICAS_MAX, InitialCluster::new(), &self.own_name);
         pods.retain(|name, _| !listed.contains_key(name));
@@ -187,7 +187,7 @@ impl MemberList {
     }
 
     /// Fails if a surplus pod has a volume. Without the API server, nothing is known about those.
-    pub async fn check_for_surplus_volumes(&self) -> Result<(), ListError> {
+    pub(crate) async fn check_for_surplus_volumes(&self) -> Result<(), ListError> {
         self.refresh_patiently().await;
         let listed = self.read().await?;
         for pod in self.surplus_pods(&listed).into_keys().filter(|_| self.knows_replicas()) {
@@ -201,7 +201,7 @@ impl MemberList {
     }
 
     /// Keeps the replica count current, until the caller drops this future.
-    pub async fn keep_current(&self) {
+    pub(crate) async fn keep_current(&self) {
         while self.follows_stateful_set() {
             match self.refresh().await {
                 Err(ListError::Kubernetes(error)) => {

@@ -90,7 +90,7 @@ fn has_urls(member: &pb::Member, urls: &[String]) -> bool {
 }
 
 impl MembersFile {
-    pub fn new(
+    pub(crate) fn new(
         list: MemberList,
         is_empty: bool,
         has_old_store: bool,
@@ -109,33 +109,33 @@ impl MembersFile {
         }
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.is_empty.load(SeqCst)
     }
 
-    pub fn leave_empty(&self) {
+    pub(crate) fn leave_empty(&self) {
         self.is_empty.store(false, SeqCst);
     }
 
-    pub fn is_recovering(&self) -> bool {
+    pub(crate) fn is_recovering(&self) -> bool {
         self.is_recovering.load(SeqCst)
     }
 
-    pub fn begin_recovery(&self) {
+    pub(crate) fn begin_recovery(&self) {
         self.is_recovering.store(true, SeqCst);
     }
 
-    pub fn is_stopping(&self) -> bool {
+    pub(crate) fn is_stopping(&self) -> bool {
         self.is_stopping.load(SeqCst)
     }
 
-    pub fn set_stopping(&self, is_stopping: bool) {
+    pub(crate) fn set_stopping(&self, is_stopping: bool) {
         self.is_stopping.store(is_stopping, SeqCst);
     }
 
     /// Answers a member without data: with the members after its admission, or with "no content" if this one has no
     /// data either. `running` is this member once it is open, and `member` once it serves clients.
-    pub async fn serve(
+    pub(crate) async fn serve(
         &self,
         running: Option<&Member>,
         member: Option<&Member>,
@@ -195,7 +195,7 @@ impl MembersFile {
     }
 
     /// Promotes and removes members whenever this one leads, until the caller drops this future.
-    pub async fn keep_members(&self, member: Member) {
+    pub(crate) async fn keep_members(&self, member: Member) {
         let member = member.called_by(Caller::Itself);
         let mut unwanted_since = BTreeMap::new();
         let mut logged = None;

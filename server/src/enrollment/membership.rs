@@ -27,7 +27,7 @@ use rcgen::{ExtendedKeyUsagePurpose::ClientAuth, PublicKeyData as _, SubjectPubl
 use std::time::{Duration, SystemTime};
 
 #[derive(Debug, thiserror::Error)]
-pub enum PkiError {
+pub(crate) enum PkiError {
     #[error(transparent)]
     Files(#[from] TlsError),
     #[error("{}", .0.text)]
@@ -43,17 +43,17 @@ impl From<RpcError> for PkiError {
 }
 
 #[derive(Clone)]
-pub struct MemberPki {
+pub(crate) struct MemberPki {
     pub dir: PkiDir,
     pub member: Member,
 }
 
-pub fn now_s() -> i64 {
+pub(crate) fn now_s() -> i64 {
     x509::unix_seconds(SystemTime::now())
 }
 
 /// Returns the record of a key of the machine with this peer URL.
-pub fn machine_key(own: OwnCertificate, authority: &str, peer_url: &str, member_id: u64) -> KeyRecord {
+pub(crate) fn machine_key(own: OwnCertificate, authority: &str, peer_url: &str, member_id: u64) -> KeyRecord {
     KeyRecord {
         name: own.name().to_owned(),
         authority: authority.to_owned(),
@@ -66,7 +66,10 @@ pub fn machine_key(own: OwnCertificate, authority: &str, peer_url: &str, member_
 
 impl MemberPki {
     /// Does work that may wait for the disk.
-    pub async fn with_files<T: Send + 'static>(&self, work: impl FnOnce(&PkiDir) -> T + Send + 'static) -> T {
+    pub(crate) async fn with_files<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&PkiDir) -> T + Send + 'static,
+    ) -> T {
         let dir = self.dir.clone();
         run_blocking(move || work(&dir)).await
     }
@@ -74,7 +77,7 @@ impl MemberPki {
     /// Returns the cluster's record of its CA, and creates it first if it is missing. The member must have caught up.
     /// Returns `None` while some member is too old for that.
     #[allow(clippy::disallowed_methods, reason = "it runs on a blocking thread")]
-    pub async fn authority_record(&self) -> Result<Option<AuthorityRecord>, PkiError> {
+    pub(crate) async fn authority_record(&self) -> Result<Option<AuthorityRecord>, PkiError> {
         let mut held = self.with_files(PkiDir::authorities).await?;
         let is_held =
             |record: &AuthorityRecord, held: &[Authority]| held.iter().any(|own| own.id == record.id);
@@ -125,14 +128,14 @@ impl MemberPki {
     }
 
     /// Returns the CA that signs now. A member that lacks the key of the next one still uses the present one.
-    pub async fn signer(&self, record: Option<&AuthorityRecord>) -> Result<Authority, PkiError> {
+    pub(crate) async fn signer(&self, record: Option<&AuthorityRecord>) -> Result<Authority, PkiError> {
         let mut held = self.with_files(PkiDir::authorities).await?;
         let find = |id: &str| held.iter().position(|authority| authority.id == id);
         let at = record.and_then(|record| find(record.signer()).or_else(|| find(&record.id)));
         Ok(held.swap_remove(at.unwrap_or_default()))
     }
 
-    pub async fn record_keys(
+    pub(crate) async fn record_keys(
         &self,
         keys: impl IntoIterator<Item = (String, KeyRecord)>,
     ) -> Result<(), RpcError> {
@@ -141,7 +144,7 @@ impl MemberPki {
     }
 
     /// Returns a certificate in PEM that allows only client authentication, so that the peer port refuses it.
-    pub async fn sign_for_user(
+    pub(crate) async fn sign_for_user(
         &self,
         user: &str,
         key: &SubjectPublicKeyInfo,
@@ -165,7 +168,7 @@ impl MemberPki {
     }
 
     /// Creates the CA that succeeds `present`. Only this member has its key, until the others ask for it.
-    pub async fn begin_rotation(&self, present: &AuthorityRecord) -> Result<(), PkiError> {
+    pub(crate) async fn begin_rotation(&self, present: &AuthorityRecord) -> Result<(), PkiError> {
         let id = present.id.clone();
         let present =
             self.with_files(move |dir| dir.authority(&id)).await?.ok_or(PkiError::OtherAuthority)?;

@@ -7,11 +7,11 @@
 pub(crate) mod ca_chain;
 pub(crate) mod departure;
 pub(crate) mod former_members;
-pub mod join;
+pub(crate) mod join;
 pub(crate) mod listed_clusters;
 pub(crate) mod member_list;
 pub(crate) mod members_file;
-pub mod membership;
+pub(crate) mod membership;
 pub(crate) mod pod_stop;
 pub(crate) mod replacement;
 mod successors;

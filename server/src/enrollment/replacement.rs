@@ -39,7 +39,7 @@ fn signed_text(cluster_id: &str) -> String {
 
 impl ReplacementProof {
     /// Signs for the cluster in which this machine last ran. Returns `None` if it was no member, or was removed.
-    pub fn of_machine(pki: &PkiDir) -> Option<ReplacementProof> {
+    pub(crate) fn of_machine(pki: &PkiDir) -> Option<ReplacementProof> {
         let cluster_id = Some(pki.members().cluster_id).filter(|id| !id.is_empty() && pki.has_authority())?;
         let key = KeyPair::from_pem(&pki.read(&OwnCertificate::Peer.key_file()).ok()?).ok()?;
         ReplacementProof::sign(cluster_id, &key)
@@ -55,7 +55,7 @@ impl ReplacementProof {
     }
 
     /// Returns the record of the key that has signed, if this proof stops the cluster with this id and registry.
-    pub fn verify<'r>(&self, cluster_id: &str, registry: &'r Registry) -> Option<&'r KeyRecord> {
+    pub(crate) fn verify<'r>(&self, cluster_id: &str, registry: &'r Registry) -> Option<&'r KeyRecord> {
         let record = registry.keys.get(&self.signer_for(cluster_id)?)?;
         (record.is_peer && record.member_id != 0 && !record.is_revoked()).then_some(record)
     }

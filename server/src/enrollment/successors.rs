@@ -28,7 +28,7 @@ pub(super) struct Successors {
 
 impl Successors {
     #[allow(clippy::disallowed_methods, reason = "async code calls it through a blocking thread")]
-    pub fn read(data_dir: &Path, cluster_id: String) -> Successors {
+    pub(super) fn read(data_dir: &Path, cluster_id: String) -> Successors {
         let stored = fs::read(data_dir.join(FILE)).ok();
         let stored = stored.and_then(|json| serde_json::from_slice::<Successors>(&json).ok());
         let own = stored.filter(|stored| stored.cluster_id == cluster_id);
@@ -36,21 +36,21 @@ impl Successors {
     }
 
     #[allow(clippy::disallowed_methods, reason = "async code calls it through a blocking thread")]
-    pub fn write(&self, data_dir: &Path) -> io::Result<()> {
+    pub(super) fn write(&self, data_dir: &Path) -> io::Result<()> {
         replace_file(&data_dir.join(FILE), &serde_json::to_vec(self)?, ReplaceOptions::default())
     }
 
-    pub fn first(&self) -> Option<&String> {
+    pub(super) fn first(&self) -> Option<&String> {
         self.peer_urls.first()
     }
 
     /// Adds the survivor of a recovery, which has named this member's cluster as a predecessor of its own.
-    pub fn add(&mut self, url: &str) {
+    pub(super) fn add(&mut self, url: &str) {
         self.peer_urls.insert(url.to_owned());
     }
 
     /// Takes note of what the member at `url` says about its store.
-    pub fn observe(&mut self, url: &str, store: &StoreState, own_revision: i64) {
+    pub(super) fn observe(&mut self, url: &str, store: &StoreState, own_revision: i64) {
         match store {
             StoreState::Unknown { .. } => {}
             StoreState::Open { cluster_id, revision, has_leader, .. } if *cluster_id != self.cluster_id => {
@@ -63,7 +63,7 @@ impl Successors {
     }
 
     /// Forgets all members but those at `urls`.
-    pub fn retain(&mut self, urls: &[String]) {
+    pub(super) fn retain(&mut self, urls: &[String]) {
         self.peer_urls.retain(|own| urls.contains(own));
     }
 }

@@ -26,7 +26,7 @@ pub(crate) struct ConnectionCount<'a> {
 }
 
 impl ClientCertificates {
-    pub fn count(&self, certificate: ShownCertificate) -> Option<ConnectionCount<'_>> {
+    pub(crate) fn count(&self, certificate: ShownCertificate) -> Option<ConnectionCount<'_>> {
         let key = (
             certificate.key_id.clone(),
             certificate.authority_id.clone(),

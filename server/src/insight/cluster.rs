@@ -55,7 +55,7 @@ enum PeerError {
 pub(super) struct FactsCollector(Mutex<Option<(Instant, ClusterFacts)>>);
 
 impl Insight {
-    pub async fn cluster_facts(&self, member: &Member) -> ClusterFacts {
+    pub(crate) async fn cluster_facts(&self, member: &Member) -> ClusterFacts {
         let arrived = Instant::now();
         let mut newest = self.collector.0.lock().await;
         if newest.as_ref().is_none_or(|(ended, _)| *ended < arrived) {

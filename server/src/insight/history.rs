@@ -31,12 +31,12 @@ pub(super) struct SampleHistory {
 }
 
 impl SampleHistory {
-    pub fn list(&self) -> Vec<Sample> {
+    pub(super) fn list(&self) -> Vec<Sample> {
         self.samples.lock().iter().copied().collect()
     }
 
     /// Returns the members to which this one has had no connection for some seconds.
-    pub fn unconnected(&self, member: &Member) -> Vec<MemberId> {
+    pub(crate) fn unconnected(&self, member: &Member) -> Vec<MemberId> {
         let unconnected = self.unconnected.lock();
         let for_long = unconnected.iter().filter(|(_, periods)| **periods >= UNCONNECTED_PERIODS_MIN);
         for_long.map(|(id, _)| *id).filter(|id| !member.is_connected_to(*id)).collect()
@@ -62,7 +62,7 @@ impl SampleHistory {
 
 impl Insight {
     /// Ends a period at each interval, until the caller drops this future.
-    pub async fn take_samples(self: Arc<Self>, member: Member) {
+    pub(crate) async fn take_samples(self: Arc<Self>, member: Member) {
         let mut before = self.totals(&member);
         let mut began = Instant::now();
         loop {

@@ -22,7 +22,7 @@ pub(crate) struct LatencyTracker {
 
 impl LatencyTracker {
     #[inline]
-    pub fn record(&self, time: Duration, has_failed: bool) {
+    pub(crate) fn record(&self, time: Duration, has_failed: bool) {
         let bits = (u128::BITS - time.as_micros().leading_zeros()) as usize;
         self.buckets[bits.min(BUCKETS - 1)].fetch_add(1, Relaxed);
         if has_failed {

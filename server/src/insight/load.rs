@@ -75,7 +75,7 @@ impl Default for LoadTracker {
 impl LoadTracker {
     /// Counts a call, or skips it. `origin` is called only for one that is counted.
     #[inline]
-    pub fn record(&self, load: CallLoad, key: &[u8], origin: impl FnOnce() -> CallOrigin) {
+    pub(crate) fn record(&self, load: CallLoad, key: &[u8], origin: impl FnOnce() -> CallOrigin) {
         let weight = load.weight().max(1);
         let threshold = self.threshold.load(Relaxed);
         if weight >= threshold || fastrand::u64(..threshold) < weight {

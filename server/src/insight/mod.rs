@@ -61,7 +61,11 @@ pub(crate) struct Insight {
 }
 
 impl Insight {
-    pub fn new(options: &DaemonOptions, metrics: Arc<Metrics>, audit: Option<Arc<AuditLog>>) -> Insight {
+    pub(crate) fn new(
+        options: &DaemonOptions,
+        metrics: Arc<Metrics>,
+        audit: Option<Arc<AuditLog>>,
+    ) -> Insight {
         Insight {
             load: LoadTracker::default(),
             slow_requests: Default::default(),
@@ -83,31 +87,31 @@ impl Insight {
         }
     }
 
-    pub fn audit(&self) -> Option<&Arc<AuditLog>> {
+    pub(crate) fn audit(&self) -> Option<&Arc<AuditLog>> {
         self.audit.get()
     }
 
-    pub fn set_audit(&self, audit: Arc<AuditLog>) {
+    pub(crate) fn set_audit(&self, audit: Arc<AuditLog>) {
         assert!(self.audit.set(audit).is_ok(), "a process has one audit log");
     }
 
-    pub fn note_audit_error(&self, error: Option<String>) {
+    pub(crate) fn note_audit_error(&self, error: Option<String>) {
         *self.audit_error.lock() = printable(error.unwrap_or_default());
     }
 
-    pub fn note_diverged_paths(&self, dirs: Vec<PathBuf>) {
+    pub(crate) fn note_diverged_paths(&self, dirs: Vec<PathBuf>) {
         *self.diverged_paths.lock() = dirs;
     }
 
-    pub fn note_ready(&self) {
+    pub(crate) fn note_ready(&self) {
         self.serves_clients.store(true, Relaxed);
     }
 
-    pub fn note_renewal(&self, error: Option<String>) {
+    pub(crate) fn note_renewal(&self, error: Option<String>) {
         *self.renewal_error.lock() = Some(error.unwrap_or_default());
     }
 
-    pub fn note_authority(&self, id: &str) {
+    pub(crate) fn note_authority(&self, id: &str) {
         *self.authority_id.lock() = printable(id);
     }
 

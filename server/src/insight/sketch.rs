@@ -22,12 +22,12 @@ struct SketchEntry<V> {
 }
 
 impl<V: Default> TopSketch<V> {
-    pub fn new(capacity: usize) -> TopSketch<V> {
+    pub(super) fn new(capacity: usize) -> TopSketch<V> {
         TopSketch { entries: HashMap::default(), capacity, has_dropped: false }
     }
 
     /// Adds a weight to a name, and lets `add` change its sum.
-    pub fn add(&mut self, name: &[u8], weight: f64, add: impl FnOnce(&mut V)) {
+    pub(super) fn add(&mut self, name: &[u8], weight: f64, add: impl FnOnce(&mut V)) {
         let entry = match self.entries.get_mut(name) {
             Some(entry) => entry,
             None => {
@@ -52,11 +52,11 @@ impl<V: Default> TopSketch<V> {
         self.has_dropped = true;
     }
 
-    pub fn has_dropped(&self) -> bool {
+    pub(crate) fn has_dropped(&self) -> bool {
         self.has_dropped
     }
 
-    pub fn into_sums(self) -> impl Iterator<Item = (Box<[u8]>, V)> {
+    pub(crate) fn into_sums(self) -> impl Iterator<Item = (Box<[u8]>, V)> {
         self.entries.into_iter().map(|(name, entry)| (name, entry.sum))
     }
 }

@@ -17,7 +17,7 @@ const REQUESTS_MAX: usize = 16;
 pub(crate) struct SlowRequests(Mutex<VecDeque<SlowRequest>>);
 
 impl SlowRequests {
-    pub fn record(&self, origin: &CallOrigin, key: &[u8], spent: StageTimes) {
+    pub(crate) fn record(&self, origin: &CallOrigin, key: &[u8], spent: StageTimes) {
         let ms = |time: Duration| time.as_secs_f64() * 1000.0;
         let stages =
             spent.iter().map(|(stage, time)| StageTime { name: stage.name().into(), took_ms: ms(time) });

@@ -26,7 +26,7 @@ pub(super) struct AuthDigest {
 
 impl AuthDigest {
     /// Opening the files has read the same tables, and the conversion reports a later error.
-    pub fn of(files: &EtcdFiles) -> Option<AuthDigest> {
+    pub(super) fn of(files: &EtcdFiles) -> Option<AuthDigest> {
         let tables = files.database.users().ok()?;
         let mut hasher = crc32fast::Hasher::new();
         for user in tables.users {
@@ -49,7 +49,7 @@ impl AuthDigest {
     }
 
     /// Within one history, two databases differ only if one of them has had further changes.
-    pub fn contradicts(self, other: AuthDigest) -> bool {
+    pub(super) fn contradicts(self, other: AuthDigest) -> bool {
         let is_same = (self.hash, self.is_enabled) == (other.hash, other.is_enabled);
         !is_same && !self.may_follow(other) && !other.may_follow(self)
     }

@@ -62,7 +62,7 @@ impl Verdict {
         matches!(self, Verdict::Same | Verdict::SameAsOthers | Verdict::Incomparable)
     }
 
-    pub fn of_hashes(own: ScopedHash, other: u32, own_name: &str) -> Verdict {
+    pub(crate) fn of_hashes(own: ScopedHash, other: u32, own_name: &str) -> Verdict {
         if own.hash == other {
             return Verdict::Same;
         }
@@ -74,12 +74,12 @@ impl Verdict {
 }
 
 impl ClusterSurvey {
-    pub fn verdict_on(&self, id: u64) -> Option<&Verdict> {
+    pub(crate) fn verdict_on(&self, id: u64) -> Option<&Verdict> {
         self.comparisons.get(&id).map(|comparison| &comparison.verdict)
     }
 
     /// Returns whether this member may use another one for a ballot.
-    pub fn may_agree(&self, own: &Report, other: &Report) -> bool {
+    pub(super) fn may_agree(&self, own: &Report, other: &Report) -> bool {
         // No member can vouch for itself, and the longer log may become the origin. 0.3.0 compares nobody.
         let last_index = |report: &Report| report.log.as_ref().map(|log| log.last_index);
         let needs_consent = last_index(own) > last_index(other) && other.position.is_some();
@@ -89,7 +89,7 @@ impl ClusterSurvey {
     }
 
     /// Another member acts on this consent later, so it is not given while a late voter may still speak against it.
-    pub fn accepted_ids(&self) -> Vec<u64> {
+    pub(crate) fn accepted_ids(&self) -> Vec<u64> {
         self.reports()
             .filter(|(_, report)| !self.awaits_voter && self.accepts(report))
             .map(|(_, report)| report.member_id)
@@ -106,7 +106,7 @@ impl ClusterSurvey {
     }
 
     /// Returns whether each member that answers has passed.
-    pub fn has_compared_all(&self) -> bool {
+    pub(crate) fn has_compared_all(&self) -> bool {
         let has_passed = |member: &pb::Member| self.verdict_on(member.id).is_some_and(Verdict::passes);
         self.etcd_members().all(|(member, _)| has_passed(member) || self.is_stuck_behind(member))
             && self.reports().all(|(_, report)| self.accepts(report))
@@ -118,7 +118,7 @@ impl ClusterSurvey {
     }
 
     /// Describes a member that answers and has not passed.
-    pub fn comparison_obstacle(&self) -> Option<String> {
+    pub(crate) fn comparison_obstacle(&self) -> Option<String> {
         if self.is_ahead_of_etcd {
             return Some(
                 "this member has revisions that a majority of etcd lacks, as after a restore without it: stop it, \

@@ -25,7 +25,7 @@ impl Takeover {
 
     /// Hashes this member's store at the revision of each etcd that is left, until the caller drops this future. Such
     /// a member then gets its proof even after a compaction.
-    pub async fn keep_hashing_ahead(&self, member: &Member) -> Infallible {
+    pub(crate) async fn keep_hashing_ahead(&self, member: &Member) -> Infallible {
         let member = member.called_by(Caller::Itself);
         loop {
             let left = Vec::from_iter(self.survey.borrow().etcd_members().map(|(etcd, _)| etcd.clone()));

@@ -39,11 +39,11 @@ pub(super) enum HashError {
 }
 
 impl EtcdVersion {
-    pub fn release(&self) -> Option<Release> {
+    pub(super) fn release(&self) -> Option<Release> {
         self.server.parse().ok()
     }
 
-    pub fn is_too_new(&self) -> bool {
+    pub(crate) fn is_too_new(&self) -> bool {
         Version::parse(&self.server) > Some(Version::OWN)
     }
 }

@@ -28,7 +28,7 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Takeover {
     /// Returns why a member that does not serve by itself is not ready, or `None` if it is.
-    pub fn unreadiness(&self) -> Option<String> {
+    pub(crate) fn unreadiness(&self) -> Option<String> {
         let is_decided = self.origin().is_some();
         let is_alone = self.origin_if_alone().is_some();
         let obstacle = self.obstacle();
@@ -84,12 +84,12 @@ impl Takeover {
     }
 
     /// Returns etcd's own response to `/version`, while etcd serves.
-    pub fn etcd_version(&self) -> Option<Bytes> {
+    pub(crate) fn etcd_version(&self) -> Option<Bytes> {
         let json = self.survey.borrow().versions.values().next()?.json.clone();
         self.origin().is_none().then_some(json)
     }
 
-    pub fn cluster_version(&self) -> Option<Version> {
+    pub(crate) fn cluster_version(&self) -> Option<Version> {
         self.files()?.tables().cluster_version
     }
 
@@ -98,7 +98,7 @@ impl Takeover {
     }
 
     /// Returns the facts of a member that has no store to report on.
-    pub fn facts(&self) -> ClusterFacts {
+    pub(crate) fn facts(&self) -> ClusterFacts {
         let own = self.report();
         let survey = self.survey.borrow();
         let record = self.record.borrow().clone();
@@ -164,7 +164,7 @@ impl Takeover {
     }
 
     /// Adds the takeover to the facts of a member that serves. An etcd that answers is no voter of Cairn.
-    pub fn amend(&self, facts: &mut ClusterFacts) {
+    pub(crate) fn amend(&self, facts: &mut ClusterFacts) {
         let own = self.facts();
         if facts.cluster_id != own.cluster_id || self.awaited_ids().is_empty() {
             return;
@@ -185,7 +185,7 @@ impl Takeover {
     }
 
     /// Logs the phase when it changes, and repeats it, until the caller drops this future.
-    pub async fn keep_logging(&self) {
+    pub(crate) async fn keep_logging(&self) {
         let mut logged_line = String::new();
         let mut logged_at = Instant::now();
         loop {

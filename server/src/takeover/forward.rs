@@ -154,7 +154,7 @@ impl Forwarder {
         }
     }
 
-    pub fn channel(&self) -> Channel {
+    pub(crate) fn channel(&self) -> Channel {
         self.channel.clone()
     }
 
@@ -163,20 +163,20 @@ impl Forwarder {
         self.channel.to_endpoint(&Endpoint::new(url))
     }
 
-    pub fn routes(&self) -> watch::Receiver<CallRoute> {
+    pub(crate) fn routes(&self) -> watch::Receiver<CallRoute> {
         self.route.subscribe()
     }
 
-    pub fn epochs(&self) -> watch::Receiver<()> {
+    pub(crate) fn epochs(&self) -> watch::Receiver<()> {
         self.epoch.subscribe()
     }
 
-    pub fn auth_enabled(&self) -> bool {
+    pub(crate) fn auth_enabled(&self) -> bool {
         self.auth_enabled.load(Relaxed)
     }
 
     /// Marks the headers of a client's call as passed on.
-    pub fn mark(&self, headers: &mut HeaderMap) {
+    pub(crate) fn mark(&self, headers: &mut HeaderMap) {
         headers.insert(FORWARDED_HEADER, HeaderValue::from_static("true"));
         headers.insert(GATEWAY_HEADER, HeaderValue::from_static("*/*"));
     }
@@ -189,7 +189,7 @@ impl Forwarder {
 
     /// Requires a login if authentication is on, as etcd does for its member list. Only the other members know the
     /// tokens. They check one in a serializable read, which needs no quorum.
-    pub async fn check_login(
+    pub(crate) async fn check_login(
         &self,
         headers: &HeaderMap,
         certified_user: Option<&str>,
@@ -252,7 +252,7 @@ impl Forwarder {
     }
 
     /// Returns why etcd fails `/health` with this query. Its HTTP may have a port of its own, so silence is no failure.
-    pub async fn etcd_health_reason(&self, query: &str) -> Option<String> {
+    pub(crate) async fn etcd_health_reason(&self, query: &str) -> Option<String> {
         let url = self.usable_urls().into_iter().next()?;
         let response = self.fetch_page(&url, &format!("/health?{query}")).await;
         let response = response.filter(|response| response.status == StatusCode::SERVICE_UNAVAILABLE)?;
@@ -314,13 +314,13 @@ impl Forwarder {
     }
 
     /// Stops forwarding, because this member serves.
-    pub fn serve_locally(&self) {
+    pub(crate) fn serve_locally(&self) {
         self.route.send_replace(CallRoute::Local);
         self.epoch.send_replace(());
     }
 
     /// Probes the other members periodically, until the caller drops this future.
-    pub async fn keep_probing(&self) {
+    pub(crate) async fn keep_probing(&self) {
         tokio::join!(self.keep_identifying(), self.keep_reading());
     }
 

@@ -121,7 +121,7 @@ fn join_paths(paths: &[PathBuf]) -> String {
 
 impl Takeover {
     /// Looks at the data directory. Returns `None` if it has nothing to do with a takeover, or if the flags refuse one.
-    pub fn open(options: &DaemonOptions, dialer: &PeerDialer) -> Result<Option<Takeover>> {
+    pub(crate) fn open(options: &DaemonOptions, dialer: &PeerDialer) -> Result<Option<Takeover>> {
         let dirs = data_dirs(options);
         let is_of_etcd = dirs.is_of_etcd();
         if !(dirs.is_of_cairn() || is_of_etcd && options.flags.take_over_etcd) {
@@ -196,7 +196,7 @@ impl Takeover {
         }
     }
 
-    pub fn is_sealed(&self) -> bool {
+    pub(crate) fn is_sealed(&self) -> bool {
         self.record.borrow().is_some()
     }
 
@@ -223,7 +223,7 @@ impl Takeover {
     }
 
     /// Returns the paths of this member's etcd files, if those contradict the origin.
-    pub async fn diverged_paths(&self) -> Vec<PathBuf> {
+    pub(crate) async fn diverged_paths(&self) -> Vec<PathBuf> {
         let has_diverged = self.attempt.lock().has_diverged;
         if has_diverged { self.remaining_etcd_paths().await } else { Vec::new() }
     }
@@ -237,26 +237,26 @@ impl Takeover {
         Seal { record, attempt, is_aborted: false }.write(&self.dirs)
     }
 
-    pub fn stage(&self) -> Stage {
+    pub(crate) fn stage(&self) -> Stage {
         *self.stage.borrow()
     }
 
-    pub fn set_stage(&self, stage: Stage) {
+    pub(crate) fn set_stage(&self, stage: Stage) {
         self.stage.send_replace(stage);
         self.survey_wanted.notify_one();
     }
 
-    pub fn member_id(&self) -> u64 {
+    pub(crate) fn member_id(&self) -> u64 {
         self.member_id
     }
 
-    pub fn origin(&self) -> Option<Origin> {
+    pub(crate) fn origin(&self) -> Option<Origin> {
         self.record.borrow().as_ref()?.origin.clone()
     }
 
     /// Returns a number that is the same on all members of this takeover, and distinguishes them from those of another
     /// one.
-    pub fn origin_tag(&self) -> Option<u32> {
+    pub(crate) fn origin_tag(&self) -> Option<u32> {
         let Origin { source, term } = self.origin()?;
         let numbers = [source.member_id, source.last_index, source.last_term, term];
         Some(crc32fast::hash(numbers.map(u64::to_le_bytes).as_flattened()))
@@ -273,12 +273,12 @@ impl Takeover {
         self.files.lock().clone()
     }
 
-    pub fn has_large_database(&self) -> bool {
+    pub(crate) fn has_large_database(&self) -> bool {
         self.files().is_some_and(|files| files.database.bytes() >= LARGE_DATABASE_BYTES)
     }
 
     /// Returns the origin of a member that needs no other one for it.
-    pub fn origin_if_alone(&self) -> Option<Origin> {
+    pub(crate) fn origin_if_alone(&self) -> Option<Origin> {
         let files = self.files()?;
         let log = &files.summary;
         match self.origin() {
@@ -312,7 +312,7 @@ impl Takeover {
     }
 
     /// Records the decision, unless this member's files show that it cannot be right.
-    pub async fn decide(&self, origin: &Origin) -> Result<()> {
+    pub(crate) async fn decide(&self, origin: &Origin) -> Result<()> {
         if self.origin().is_some() {
             return Ok(());
         }
@@ -337,7 +337,7 @@ impl Takeover {
     }
 
     /// Puts Cairn's files in the place of etcd's. Without `store`, the member becomes a witness.
-    pub async fn install(&self, store: Option<FinishedStore>) -> Result<()> {
+    pub(crate) async fn install(&self, store: Option<FinishedStore>) -> Result<()> {
         let origin = self.origin().expect("no file moves before the decision");
         let dirs = self.dirs.clone();
         let member_id = self.member_id;
@@ -347,16 +347,16 @@ impl Takeover {
         Ok(())
     }
 
-    pub fn witness(&self) -> Option<Member> {
+    pub(crate) fn witness(&self) -> Option<Member> {
         self.witness.lock().clone()
     }
 
-    pub fn set_witness(&self, witness: Option<Member>) {
+    pub(crate) fn set_witness(&self, witness: Option<Member>) {
         *self.witness.lock() = witness;
     }
 
     /// Returns the peer URLs of the other members.
-    pub fn other_peer_urls(&self) -> Vec<String> {
+    pub(crate) fn other_peer_urls(&self) -> Vec<String> {
         let survey = self.survey.borrow();
         let others = survey.members.iter().filter(|member| member.id != self.member_id);
         others.flat_map(|member| member.peer_urls.clone()).collect()

@@ -47,7 +47,7 @@ pub(super) fn check_listed_members(log: &LogSummary) -> cairn_takeover::Result<(
 
 impl Takeover {
     /// Compares the voters in this member's files, from which the quorum is counted, with those that etcd lists.
-    pub async fn voter_obstacle(&self) -> Option<String> {
+    pub(crate) async fn voter_obstacle(&self) -> Option<String> {
         let files = self.files()?;
         let mut surveys = self.survey.subscribe();
         let urls = self.urls_to_ask();

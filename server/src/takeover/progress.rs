@@ -35,7 +35,7 @@ pub(super) struct RunningPosition {
 
 impl ClusterSurvey {
     /// Returns whether a quorum of etcd has another history than this member's Raft log.
-    pub fn is_left_behind_by_restore(&self) -> bool {
+    pub(crate) fn is_left_behind_by_restore(&self) -> bool {
         let is_foreign = |member: &pb::Member| {
             self.runs_etcd(member) && self.foreign_logs.as_ref().is_some_and(|ids| ids.contains(&member.id))
         };

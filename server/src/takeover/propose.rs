@@ -36,7 +36,7 @@ enum RoundEnd<T> {
 
 impl Takeover {
     /// Takes part in the agreement until this member knows the decision.
-    pub async fn agree(self: &Arc<Takeover>) -> Result<Origin> {
+    pub(crate) async fn agree(self: &Arc<Takeover>) -> Result<Origin> {
         let mut surveys = self.survey.subscribe();
         let mut records = self.record.subscribe();
         let mut promised = self.report().acceptor.promised;

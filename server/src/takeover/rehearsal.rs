@@ -81,7 +81,7 @@ pub(crate) struct Rehearsal<'a> {
 }
 
 impl Rehearsal<'_> {
-    pub async fn run(mut self) -> RehearsalReport {
+    pub(crate) async fn run(mut self) -> RehearsalReport {
         let dirs = data_dirs(self.options);
         match self.open_files(&dirs).await {
             Ok(files) => self.check_member(dirs, files).await,

@@ -27,7 +27,7 @@ pub(crate) fn is_peer_path(path: &str) -> bool {
 }
 
 impl Takeover {
-    pub async fn serve_peer(&self, request: Request<IncomingBody>) -> Response<ResponseBody> {
+    pub(crate) async fn serve_peer(&self, request: Request<IncomingBody>) -> Response<ResponseBody> {
         if request.uri().path() != TAKEOVER_PATH {
             return refuse_etcd();
         }

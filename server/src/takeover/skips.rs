@@ -73,23 +73,23 @@ impl ClusterSurvey {
         )
     }
 
-    pub fn has_skipped_writes(&self, id: u64) -> bool {
+    pub(crate) fn has_skipped_writes(&self, id: u64) -> bool {
         self.members.iter().any(|member| member.id == id && self.find_skipped_writes(member).is_some())
     }
 
     /// Returns the swapped members that have skipped writes.
-    pub fn skipping_ids(&self) -> Vec<u64> {
+    pub(crate) fn skipping_ids(&self) -> Vec<u64> {
         let swapped = self.members.iter().filter(|member| self.stage_of(member).is_some());
         swapped.map(|member| member.id).filter(|id| self.has_skipped_writes(*id)).collect()
     }
 
     /// Repeats what another member says about this one, which cannot see its own skipped writes.
-    pub fn accusation_obstacle(&self, own_id: u64) -> Option<String> {
+    pub(crate) fn accusation_obstacle(&self, own_id: u64) -> Option<String> {
         let text = "another member reports that this one has skipped writes: see `cairnctl status` there";
         self.reports().any(|(_, report)| report.skipping_ids.contains(&own_id)).then(|| text.to_owned())
     }
 
-    pub fn skipping_obstacle(&self) -> Option<String> {
+    pub(crate) fn skipping_obstacle(&self) -> Option<String> {
         self.members.iter().filter(|member| self.is_up(member)).find_map(|member| {
             let how = self.find_skipped_writes(member)?;
             Some(format!(

@@ -39,13 +39,13 @@ const RELEASE_WAIT: Duration = Duration::from_millis(100);
 
 impl Takeover {
     /// Builds the store of a member that needs no other one.
-    pub async fn build_alone(&self, origin: &Origin) -> Result<FinishedStore> {
+    pub(crate) async fn build_alone(&self, origin: &Origin) -> Result<FinishedStore> {
         let files = self.files().ok_or(TakeoverError::Misfit)?;
         self.finish(self.load(files).await?, origin).await
     }
 
     /// Builds the store while the members agree. [`TakeoverError::Misfit`] says that a peer must send one.
-    pub async fn build(self: Arc<Takeover>) -> Result<FinishedStore> {
+    pub(crate) async fn build(self: Arc<Takeover>) -> Result<FinishedStore> {
         let files = self.files().ok_or(TakeoverError::Misfit)?;
         let loading = async {
             self.check_own_log(&files).await?;

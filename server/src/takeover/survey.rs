@@ -63,7 +63,7 @@ pub(super) fn name_of(member: &pb::Member) -> String {
 }
 
 impl ClusterSurvey {
-    pub fn new(members: Vec<pb::Member>) -> ClusterSurvey {
+    pub(super) fn new(members: Vec<pb::Member>) -> ClusterSurvey {
         ClusterSurvey {
             members,
             answers: BTreeMap::new(),
@@ -83,16 +83,16 @@ impl ClusterSurvey {
     }
 
     /// Returns the best answer from any URL of a member, or `None` if none has come yet.
-    pub fn answer_of(&self, member: &pb::Member) -> Option<&Result<Report, CallError>> {
+    pub(crate) fn answer_of(&self, member: &pb::Member) -> Option<&Result<Report, CallError>> {
         let answers = member.peer_urls.iter().filter_map(|url| self.answers.get(url));
         answers.max_by_key(|answer| (answer.is_ok(), matches!(answer, Err(CallError::Etcd))))
     }
 
-    pub fn runs_etcd(&self, member: &pb::Member) -> bool {
+    pub(super) fn runs_etcd(&self, member: &pb::Member) -> bool {
         matches!(self.answer_of(member), Some(Err(CallError::Etcd)))
     }
 
-    pub fn was_swapped(&self, member: &pb::Member) -> bool {
+    pub(crate) fn was_swapped(&self, member: &pb::Member) -> bool {
         member.peer_urls.iter().any(|url| self.swapped_urls.contains(url))
     }
 
@@ -113,51 +113,51 @@ impl ClusterSurvey {
         self.answers.insert(url.to_owned(), answer);
     }
 
-    pub fn is_unsealed(&self, member: &pb::Member) -> bool {
+    pub(crate) fn is_unsealed(&self, member: &pb::Member) -> bool {
         matches!(self.answer_of(member), Some(Err(CallError::Unsealed)))
     }
 
-    pub fn is_up(&self, member: &pb::Member) -> bool {
+    pub(super) fn is_up(&self, member: &pb::Member) -> bool {
         matches!(self.answer_of(member), Some(Ok(_) | Err(CallError::Etcd)))
     }
 
-    pub fn is_silent_voter(&self, id: u64) -> bool {
+    pub(crate) fn is_silent_voter(&self, id: u64) -> bool {
         self.voters().any(|voter| voter.id == id && !self.is_up(voter))
     }
 
     /// Returns whether each member but this one has answered, or has failed to.
-    pub fn is_complete(&self, own_id: u64) -> bool {
+    pub(super) fn is_complete(&self, own_id: u64) -> bool {
         self.members.iter().all(|member| member.id == own_id || self.answer_of(member).is_some())
     }
 
     /// Returns the members that run etcd, each with a URL at which it answers.
-    pub fn etcd_members(&self) -> impl Iterator<Item = (&pb::Member, &String)> {
+    pub(super) fn etcd_members(&self) -> impl Iterator<Item = (&pb::Member, &String)> {
         let runs_etcd = |url: &&String| matches!(self.answers.get(*url), Some(Err(CallError::Etcd)));
         self.members.iter().filter_map(move |member| Some((member, member.peer_urls.iter().find(runs_etcd)?)))
     }
 
     /// Returns the release of etcd, if all members that name one agree.
-    pub fn release(&self) -> Option<Release> {
+    pub(super) fn release(&self) -> Option<Release> {
         let reported = self.reports().filter_map(|(_, report)| report.release.parse().ok());
         let mut releases = self.versions.values().filter_map(EtcdVersion::release).chain(reported);
         let first = releases.next()?;
         releases.all(|release| release == first).then_some(first)
     }
 
-    pub fn restore_obstacle(&self) -> Option<String> {
+    pub(crate) fn restore_obstacle(&self) -> Option<String> {
         let text = "a majority serves with Cairn and has no seal, as after a restore: remove this member, and add it \
                     again with an empty directory";
         (self.spare_voters(|member| self.is_unsealed(member)) >= 0).then(|| text.to_owned())
     }
 
-    pub fn removal_obstacle(&self, own_id: u64) -> Option<String> {
+    pub(crate) fn removal_obstacle(&self, own_id: u64) -> Option<String> {
         let text = "etcd has removed this member: stop it, and add it again with an empty directory after the takeover";
         let is_list_of_etcd = self.etcd_members().next().is_some();
         let is_listed = self.members.iter().any(|member| member.id == own_id);
         (is_list_of_etcd && !is_listed).then(|| text.to_owned())
     }
 
-    pub fn source_obstacle(&self, source_id: u64) -> Option<String> {
+    pub(crate) fn source_obstacle(&self, source_id: u64) -> Option<String> {
         let source = self.members.iter().find(|member| member.id == source_id)?;
         self.is_source_silent.then(|| {
             format!(
@@ -168,7 +168,7 @@ impl ClusterSurvey {
         })
     }
 
-    pub fn version_obstacle(&self) -> Option<String> {
+    pub(crate) fn version_obstacle(&self) -> Option<String> {
         let (url, version) = self.versions.iter().find(|(_, version)| version.is_too_new())?;
         Some(format!(
             "{url} runs etcd {}, which is newer than this build knows: use a newer Cairn",
@@ -176,25 +176,25 @@ impl ClusterSurvey {
         ))
     }
 
-    pub fn stage_of(&self, member: &pb::Member) -> Option<Stage> {
+    pub(crate) fn stage_of(&self, member: &pb::Member) -> Option<Stage> {
         self.answer_of(member)?.as_ref().ok().map(Report::stage)
     }
 
     /// Returns the reports of the swapped members, each with its URL.
-    pub fn reports(&self) -> impl Iterator<Item = (&String, &Report)> + Clone {
+    pub(super) fn reports(&self) -> impl Iterator<Item = (&String, &Report)> + Clone {
         self.answers.iter().filter_map(|(url, answer)| Some((url, answer.as_ref().ok()?)))
     }
 
-    pub fn voters(&self) -> impl Iterator<Item = &pb::Member> {
+    pub(super) fn voters(&self) -> impl Iterator<Item = &pb::Member> {
         self.members.iter().filter(|member| !member.is_learner)
     }
 
     /// Returns how many more voters than a quorum there are of a kind.
-    pub fn spare_voters(&self, counts: impl Fn(&pb::Member) -> bool) -> i32 {
+    pub(super) fn spare_voters(&self, counts: impl Fn(&pb::Member) -> bool) -> i32 {
         self.voters().filter(|member| counts(member)).count() as i32 - (self.voters().count() / 2 + 1) as i32
     }
 
-    pub fn spare_voters_of_etcd(&self) -> i32 {
+    pub(crate) fn spare_voters_of_etcd(&self) -> i32 {
         self.spare_voters(|member| self.runs_etcd(member))
     }
 
@@ -213,7 +213,7 @@ impl ClusterSurvey {
 
 impl Takeover {
     /// Polls the members, until the caller drops this future.
-    pub async fn keep_surveying(self: Arc<Takeover>) {
+    pub(crate) async fn keep_surveying(self: Arc<Takeover>) {
         let mut questions = FuturesUnordered::new();
         let mut asked = BTreeSet::new();
         let mut due = Instant::now();
@@ -301,7 +301,7 @@ impl Takeover {
     }
 
     /// Waits until another member has a store of Cairn.
-    pub async fn wait_for_open_peer(&self) {
+    pub(crate) async fn wait_for_open_peer(&self) {
         let has_one =
             |survey: &ClusterSurvey| survey.reports().any(|(_, report)| report.stage() == Stage::Open);
         drop(self.survey.subscribe().wait_for(has_one).await);
@@ -309,7 +309,7 @@ impl Takeover {
 
     /// Returns whether this member should be the first to campaign: of those that have had a copy ready, it has the
     /// lowest id. Two that campaign at once may both fail.
-    pub fn campaigns_first(&self) -> bool {
+    pub(crate) fn campaigns_first(&self) -> bool {
         let is_before = |report: &Report| {
             matches!(report.stage(), Stage::Ready | Stage::Open) && report.member_id < self.member_id
         };
@@ -324,7 +324,7 @@ impl Takeover {
     }
 
     /// Notes the members that get a store or leave the cluster. Returns when none is left, and closes etcd's files.
-    pub async fn await_members(&self, member: &Member, has_converted: bool) {
+    pub(crate) async fn await_members(&self, member: &Member, has_converted: bool) {
         let was_finished = !has_converted && self.awaited_ids().is_empty();
         while member.cluster_id().0 == self.cluster_id && !self.awaited_ids().is_empty() {
             let cluster = member.cluster_view();

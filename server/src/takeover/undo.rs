@@ -75,7 +75,7 @@ impl UndoRound {
 
 impl Undo {
     /// Checks this member's files, and changes none.
-    pub fn open(options: &DaemonOptions, dialer: PeerDialer) -> Result<Undo> {
+    pub(crate) fn open(options: &DaemonOptions, dialer: PeerDialer) -> Result<Undo> {
         let dirs = data_dirs(options);
         dirs.recover()?;
         let lock = File::open(dirs.data.join("member/CAIRN")).ok();
@@ -113,16 +113,16 @@ impl Undo {
         })
     }
 
-    pub fn serve_peer(&self) -> Response<ResponseBody> {
+    pub(crate) fn serve_peer(&self) -> Response<ResponseBody> {
         Response::new(ResponseBody::plain(self.report.lock().encode_to_vec()))
     }
 
-    pub fn state(&self) -> UndoState {
+    pub(crate) fn state(&self) -> UndoState {
         self.report.lock().vote.state()
     }
 
     /// Returns once this member is unsealed, and no other one needs its answer.
-    pub async fn run(&self, timeout: Duration, progress: impl Fn(&str)) -> Result<()> {
+    pub(crate) async fn run(&self, timeout: Duration, progress: impl Fn(&str)) -> Result<()> {
         let began = Instant::now();
         let mut round = UndoRound::default();
         self.add_members(&mut round, self.report.lock().members.clone());

@@ -23,7 +23,7 @@ pub(crate) enum HealthProbe {
 }
 
 /// The last check is Cairn's own. It is only shown if it fails, so that the page otherwise equals etcd's.
-pub const CHECKS: [HealthCheck; 6] = [
+pub(crate) const CHECKS: [HealthCheck; 6] = [
     HealthCheck { kind: "livez", name: "serializable_read", probe: HealthProbe::SerializableRead },
     HealthCheck { kind: "readyz", name: "data_corruption", probe: HealthProbe::Corruption },
     HealthCheck { kind: "readyz", name: "serializable_read", probe: HealthProbe::SerializableRead },

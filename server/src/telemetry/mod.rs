@@ -4,7 +4,7 @@
 //! Owns      metrics, traces and health checks.
 //! Never     changes a member.
 
-pub mod cert_expiry;
+pub(crate) mod cert_expiry;
 pub(crate) mod health;
 pub mod metrics;
 pub(crate) mod observer;

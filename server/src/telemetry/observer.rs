@@ -14,7 +14,7 @@ use std::{
 };
 use tracing::warn;
 
-pub struct MetricsObserver {
+pub(crate) struct MetricsObserver {
     pub metrics: Arc<Metrics>,
     pub warn_apply: Duration,
 }

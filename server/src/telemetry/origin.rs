@@ -18,20 +18,20 @@ pub(crate) struct CallOrigin {
 
 impl CallOrigin {
     /// Returns the method without its package, such as `KV/Put`.
-    pub fn method_name(&self) -> &'static str {
+    pub(crate) fn method_name(&self) -> &'static str {
         self.rpc.method().path.rsplit('.').next().expect("a split has a part")
     }
 
-    pub fn user_name(&self) -> &str {
+    pub(crate) fn user_name(&self) -> &str {
         self.user.as_deref().unwrap_or_default()
     }
 
-    pub fn is_unauthenticated(&self) -> bool {
+    pub(crate) fn is_unauthenticated(&self) -> bool {
         self.user.as_deref() == Some("")
     }
 
     /// Returns whether the method waits for other clients by design.
-    pub fn waits_for_others(&self) -> bool {
+    pub(crate) fn waits_for_others(&self) -> bool {
         self.rpc.policy().wait == Wait::ForClients
     }
 }

@@ -47,7 +47,7 @@ impl DataDirs {
     }
 
     /// etcd's directory `member`, after the swap.
-    pub fn etcd_member(&self) -> PathBuf {
+    pub(crate) fn etcd_member(&self) -> PathBuf {
         self.data.join("member.etcd")
     }
 
@@ -74,7 +74,7 @@ impl DataDirs {
     ///
     /// # Errors
     /// [`TakeoverError::InTheWay`].
-    pub fn check_names_are_free(&self) -> Result<()> {
+    pub(crate) fn check_names_are_free(&self) -> Result<()> {
         let layout = Layout::of(self);
         let log_names = layout.shared_log.into_iter().flat_map(|log| [log.etcd, log.partial]);
         let new_member = (layout.placement == Placement::OnSnapVolume).then(|| self.member());

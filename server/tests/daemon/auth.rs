@@ -26,22 +26,22 @@ use prost::Message as _;
 use std::{collections::BTreeMap, convert::Infallible, time::Duration};
 use tonic::{Request, Status, transport::Channel};
 
-pub const PASSWORD: &str = "a clear password";
+pub(crate) const PASSWORD: &str = "a clear password";
 /// Makes the password hashes fast.
-pub const FLAGS: &[&str] = &["--bcrypt-cost=4"];
+pub(crate) const FLAGS: &[&str] = &["--bcrypt-cost=4"];
 
 /// A permission for the keys from one key to another.
-pub type Granted = (Type, &'static str, &'static str);
+pub(crate) type Granted = (Type, &'static str, &'static str);
 
 /// Users by name with their tokens, and one channel to the daemon.
-pub struct Users {
+pub(crate) struct Users {
     auth: AuthClient<Channel>,
     pub tokens: BTreeMap<&'static str, String>,
 }
 
 impl Users {
     /// Creates root, and for each of `roles` a user of the same name with these permissions. Turns authentication on.
-    pub async fn of(daemon: &Daemon, roles: &[(&'static str, &[Granted])]) -> Users {
+    pub(crate) async fn of(daemon: &Daemon, roles: &[(&'static str, &[Granted])]) -> Users {
         let mut auth = AuthClient::new(daemon.channel().await);
         let names = roles.iter().map(|(name, _)| *name).chain(["root"]);
         for name in names.clone() {

@@ -57,26 +57,26 @@ const SETTLE: Duration = Duration::from_millis(50);
 
 /// How long the client is measured: the number of rounds, and the least length of a window.
 #[derive(Clone, Copy)]
-pub struct Span {
+pub(crate) struct Span {
     rounds: usize,
     window: Duration,
 }
 
 impl Span {
     /// Returns the short span for CI, or the long one if `CAIRN_FULL=1`.
-    pub fn of_run() -> Span {
+    pub(crate) fn of_run() -> Span {
         let (rounds, ms) = if is_full() { (5, 1_000) } else { (1, 300) };
         Span { rounds, window: Duration::from_millis(ms) }
     }
 }
 
 /// Returns true if `CAIRN_FULL=1` asks for the large numbers.
-pub fn is_full() -> bool {
+pub(crate) fn is_full() -> bool {
     std::env::var_os("CAIRN_FULL").is_some_and(|v| v == "1")
 }
 
 /// The measurements of one attack.
-pub struct Beside<T> {
+pub(crate) struct Beside<T> {
     /// The p99 of a call in each kind of window, as the median over all rounds.
     pub alone: Duration,
     pub attack: Duration,
@@ -91,7 +91,7 @@ pub struct Beside<T> {
 /// Measures the client through all windows. An attack is repeated until its window is over, and at least `runs_min`
 /// times. From the result of a run on the daemon, `closes_after` returns after how many bytes the sink closes the
 /// connection.
-pub fn watch<T: Send>(
+pub(crate) fn watch<T: Send>(
     daemon: &Daemon,
     span: Span,
     runs_min: usize,
@@ -137,7 +137,7 @@ pub fn watch<T: Send>(
 }
 
 /// The measurements of a script.
-pub struct BesideScript<T> {
+pub(crate) struct BesideScript<T> {
     /// The p99 of a call, as the median over all rounds.
     pub alone: Duration,
     pub script: Duration,
@@ -151,7 +151,7 @@ pub struct BesideScript<T> {
 
 /// Measures the client that has this token, alone and beside a script of requests. The script needs real answers, so it
 /// does not run on a sink.
-pub fn watch_script<T: Send>(
+pub(crate) fn watch_script<T: Send>(
     daemon: &Daemon,
     token: &str,
     span: Span,
@@ -250,7 +250,7 @@ struct Client {
 }
 
 /// The key of the client.
-pub const KEY: &str = "k";
+pub(crate) const KEY: &str = "k";
 
 /// Puts a value and gets it. Returns the time of each call.
 async fn put_and_get(kv: &mut KvClient<Channel>, token: &str, value: String) -> [Duration; 2] {

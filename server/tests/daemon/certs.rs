@@ -27,14 +27,14 @@ use tonic::transport::{Channel, Endpoint};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-pub struct Authority {
+pub(crate) struct Authority {
     issuer: Issuer<'static, KeyPair>,
     pem: String,
 }
 
 /// The content of a certificate to issue.
 #[derive(Clone, Copy)]
-pub struct ClientOptions<'a> {
+pub(crate) struct ClientOptions<'a> {
     pub name: &'a str,
     pub hosts: &'a [&'a str],
     pub serial: u64,
@@ -49,13 +49,13 @@ impl Default for ClientOptions<'_> {
 
 /// A certificate with its key.
 #[derive(Clone)]
-pub struct Issued {
+pub(crate) struct Issued {
     pub cert: String,
     pub key: String,
 }
 
 impl Authority {
-    pub fn new(name: &str) -> Authority {
+    pub(crate) fn new(name: &str) -> Authority {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -65,11 +65,11 @@ impl Authority {
         Authority { issuer: Issuer::new(params, key), pem }
     }
 
-    pub fn pem(&self) -> &str {
+    pub(crate) fn pem(&self) -> &str {
         &self.pem
     }
 
-    pub fn issue(&self, options: ClientOptions<'_>) -> Issued {
+    pub(crate) fn issue(&self, options: ClientOptions<'_>) -> Issued {
         let hosts: Vec<String> = options.hosts.iter().map(|host| (*host).to_owned()).collect();
         let mut params = CertificateParams::new(hosts).expect("host names");
         params.distinguished_name = Default::default();
@@ -88,7 +88,7 @@ impl Authority {
     }
 
     /// Returns a list of revoked certificates in DER.
-    pub fn revoke(&self, serials: &[u64]) -> Vec<u8> {
+    pub(crate) fn revoke(&self, serials: &[u64]) -> Vec<u8> {
         let now = SystemTime::now();
         let revoked = |serial: &u64| RevokedCertParams {
             serial_number: SerialNumber::from(*serial),
@@ -109,10 +109,10 @@ impl Authority {
 }
 
 /// The files of a directory. Each is replaced as a whole.
-pub struct Files(pub PathBuf);
+pub(crate) struct Files(pub PathBuf);
 
 impl Files {
-    pub fn put(&self, name: &str, bytes: impl AsRef<[u8]>) -> String {
+    pub(crate) fn put(&self, name: &str, bytes: impl AsRef<[u8]>) -> String {
         let (path, fresh) = (self.0.join(name), self.0.join(format!("{name}.new")));
         fs::write(&fresh, bytes).expect("written");
         fs::rename(&fresh, &path).expect("renamed");
@@ -120,7 +120,7 @@ impl Files {
     }
 
     /// Writes the server's certificate and key. Returns the flags for them.
-    pub fn show(&self, issued: &Issued) -> [String; 2] {
+    pub(crate) fn show(&self, issued: &Issued) -> [String; 2] {
         let (cert, key) = (self.put("server.pem", &issued.cert), self.put("server.key", &issued.key));
         [format!("--cert-file={cert}"), format!("--key-file={key}")]
     }
@@ -128,25 +128,25 @@ impl Files {
 
 /// A client that uses TLS.
 #[derive(Clone)]
-pub struct Client {
+pub(crate) struct Client {
     config: ClientConfig,
 }
 
 impl Client {
     /// Makes a client that trusts an authority, and shows a certificate if it has one.
-    pub fn new(trusts: &Authority, shows: Option<&Issued>) -> Client {
+    pub(crate) fn new(trusts: &Authority, shows: Option<&Issued>) -> Client {
         Self::of_version(trusts, shows, None, None)
     }
 
     /// Makes a client from files of `cairn cert`. It shows the certificate of this name.
-    pub fn of_files(dir: &Path, name: &str) -> Client {
+    pub(crate) fn of_files(dir: &Path, name: &str) -> Client {
         let read = |file: String| fs::read_to_string(dir.join(file)).expect("it was made");
         let shows = Issued { cert: read(format!("{name}.pem")), key: read(format!("{name}.key")) };
         Self::trusting(&read("ca.pem".into()), Some(&shows), None, None)
     }
 
     /// Makes a client with this TLS version and cipher suite.
-    pub fn of_version(
+    pub(crate) fn of_version(
         trusts: &Authority,
         shows: Option<&Issued>,
         version: Option<ProtocolVersion>,
@@ -186,7 +186,11 @@ impl Client {
     }
 
     /// Does the handshake and offers these protocols. The server may still refuse the client in its first answer.
-    pub async fn connect(&self, address: &str, protocols: &[&str]) -> io::Result<TlsStream<TcpStream>> {
+    pub(crate) async fn connect(
+        &self,
+        address: &str,
+        protocols: &[&str],
+    ) -> io::Result<TlsStream<TcpStream>> {
         let mut config = self.config.clone();
         config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
         let stream = TcpStream::connect(address).await?;
@@ -195,12 +199,12 @@ impl Client {
     }
 
     /// Returns a connector, for a handshake over another kind of socket.
-    pub fn connector(&self) -> TlsConnector {
+    pub(crate) fn connector(&self) -> TlsConnector {
         TlsConnector::from(Arc::new(self.config.clone()))
     }
 
     /// Opens a channel for gRPC calls.
-    pub async fn channel(&self, address: &str) -> Result<Channel, tonic::transport::Error> {
+    pub(crate) async fn channel(&self, address: &str) -> Result<Channel, tonic::transport::Error> {
         let (client, address) = (self.clone(), address.to_owned());
         let connector = tower::service_fn(move |_| {
             let (client, address) = (client.clone(), address.clone());
@@ -210,7 +214,7 @@ impl Client {
     }
 
     /// Returns the answer of a path over HTTP/1.1.
-    pub async fn get(&self, address: &str, path: &str, protocols: &[&str]) -> io::Result<String> {
+    pub(crate) async fn get(&self, address: &str, path: &str, protocols: &[&str]) -> io::Result<String> {
         use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
         let mut stream = self.connect(address, protocols).await?;
         let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
@@ -227,7 +231,7 @@ impl Client {
 }
 
 /// Returns the certificate that a server shows. This client accepts any.
-pub async fn peer_certificate(stream: TcpStream) -> CertificateDer<'static> {
+pub(crate) async fn peer_certificate(stream: TcpStream) -> CertificateDer<'static> {
     let seen = Arc::new(Seen { provider: aws_lc_rs::default_provider(), shown: Mutex::default() });
     let config = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
         .with_safe_default_protocol_versions()
@@ -284,6 +288,6 @@ impl ServerCertVerifier for Seen {
 }
 
 /// Returns the files of a directory.
-pub fn files(dir: &Path) -> Files {
+pub(crate) fn files(dir: &Path) -> Files {
     Files(dir.to_path_buf())
 }

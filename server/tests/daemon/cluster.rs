@@ -26,7 +26,7 @@ use tonic::{Code, Status, transport::Channel};
 
 const MEMBERS: usize = 3;
 
-pub fn get(key: impl Into<Bytes>, serializable: bool) -> pb::RangeRequest {
+pub(crate) fn get(key: impl Into<Bytes>, serializable: bool) -> pb::RangeRequest {
     pb::RangeRequest { key: key.into(), serializable, ..Default::default() }
 }
 
@@ -314,15 +314,15 @@ fn a_member_that_comes_back_with_an_empty_disk_is_refused() {
 }
 
 /// The password of the user `root`.
-pub const PASSWORD: &str = "a password of root";
+pub(crate) const PASSWORD: &str = "a password of root";
 
-pub async fn log_in(urls: &MemberUrls) -> String {
+pub(crate) async fn log_in(urls: &MemberUrls) -> String {
     let root = pb::AuthenticateRequest { name: "root".into(), password: PASSWORD.into() };
     let mut auth = urls.auth().await;
     auth.authenticate(root).await.expect("root may come in").into_inner().token
 }
 
-pub async fn close_to_strangers(urls: &MemberUrls) {
+pub(crate) async fn close_to_strangers(urls: &MemberUrls) {
     let mut auth = urls.auth().await;
     let user =
         pb::AuthUserAddRequest { name: "root".into(), password: PASSWORD.into(), ..Default::default() };
@@ -332,11 +332,11 @@ pub async fn close_to_strangers(urls: &MemberUrls) {
     auth.auth_enable(pb::AuthEnableRequest {}).await.expect("on");
 }
 
-pub const CATCH_UP: [&str; 2] = ["--snapshot-catchup-entries=10", "--bcrypt-cost=4"];
+pub(crate) const CATCH_UP: [&str; 2] = ["--snapshot-catchup-entries=10", "--bcrypt-cost=4"];
 
 /// Writes through these members until their logs no longer hold what they have now. Returns the key and revision of
 /// the last write.
-pub async fn write_past_the_log(trio: &Members, through: &[usize]) -> (String, i64) {
+pub(crate) async fn write_past_the_log(trio: &Members, through: &[usize]) -> (String, i64) {
     const WRITES: u8 = 32;
     const WRITES_PER_FOLD: u8 = 8;
     let token = log_in(&trio.urls(through[0])).await;
@@ -358,7 +358,7 @@ pub async fn write_past_the_log(trio: &Members, through: &[usize]) -> (String, i
 
 /// Checks that a member received a snapshot: it has the users, accepts a new token, and has the same data as the
 /// others.
-pub async fn check_follows(trio: &mut Members, behind: usize, (key, revision): (String, i64)) {
+pub(crate) async fn check_follows(trio: &mut Members, behind: usize, (key, revision): (String, i64)) {
     assert!(trio.member(behind).has_logged("a snapshot takes the place of the store"));
     let urls = trio.urls(behind);
     let token = log_in(&urls).await;

@@ -26,14 +26,14 @@ const SRV: u16 = 33;
 type Zone = BTreeMap<String, Vec<u16>>;
 
 /// A DNS server that runs until it is dropped.
-pub struct Dns {
+pub(crate) struct Dns {
     pub address: SocketAddr,
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Dns {
-    pub fn start(zone: Zone) -> Dns {
+    pub(crate) fn start(zone: Zone) -> Dns {
         let socket = UdpSocket::bind("127.0.0.1:0").expect("a port");
         let address = socket.local_addr().expect("bound");
         socket.set_read_timeout(Some(Duration::from_millis(50))).expect("set");

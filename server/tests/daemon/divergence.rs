@@ -36,7 +36,7 @@ async fn call<T: Debug>(
 }
 
 /// Asks again until the answer is as wanted.
-pub async fn seen<T: Debug, F: Future<Output = T>>(
+pub(crate) async fn seen<T: Debug, F: Future<Output = T>>(
     what: &str,
     mut ask: impl FnMut() -> F,
     wanted: impl Fn(&T) -> bool,
@@ -52,7 +52,7 @@ pub async fn seen<T: Debug, F: Future<Output = T>>(
     }
 }
 
-pub async fn put(urls: &MemberUrls, key: &str, value: &str) -> Result<i64, Status> {
+pub(crate) async fn put(urls: &MemberUrls, key: &str, value: &str) -> Result<i64, Status> {
     let put =
         pb::PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() };
     let done = call("put", urls.kv().await.put(put)).await?;
@@ -60,7 +60,7 @@ pub async fn put(urls: &MemberUrls, key: &str, value: &str) -> Result<i64, Statu
 }
 
 /// Repeats a put until it succeeds, because the cluster may have no leader for a while. Returns the revision.
-pub async fn put_somehow(urls: &MemberUrls, key: &str) -> i64 {
+pub(crate) async fn put_somehow(urls: &MemberUrls, key: &str) -> i64 {
     let done = seen("a put", || put(urls, key, "v"), Result::is_ok).await;
     done.expect("just seen")
 }
@@ -71,20 +71,20 @@ async fn delete_all(urls: &MemberUrls) -> Option<i64> {
     Some(done.header.expect("a header").revision)
 }
 
-pub async fn compact(urls: &MemberUrls, revision: i64) -> Result<(), Status> {
+pub(crate) async fn compact(urls: &MemberUrls, revision: i64) -> Result<(), Status> {
     let compact = pb::CompactionRequest { revision, physical: false };
     call("compact", urls.kv().await.compact(compact)).await.map(drop)
 }
 
 /// Returns the alarms that are on.
-pub async fn alarms(urls: &MemberUrls) -> Vec<(u64, AlarmType)> {
+pub(crate) async fn alarms(urls: &MemberUrls) -> Vec<(u64, AlarmType)> {
     let get = pb::AlarmRequest::default();
     let response = call("alarms", urls.maintenance().await.alarm(get)).await.expect("a list");
     response.alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm())).collect()
 }
 
 /// Makes a checkpoint of everything that the member has applied.
-pub async fn fold(urls: &MemberUrls) {
+pub(crate) async fn fold(urls: &MemberUrls) {
     let folded = call("defragment", urls.maintenance().await.defragment(pb::DefragmentRequest {})).await;
     folded.expect("folded");
 }
@@ -158,7 +158,7 @@ fn the_member_that_holds_something_else_is_named_after_a_compaction_and_writes_e
 }
 
 /// Waits until the member is refused. Fails early if it starts after all.
-pub fn wait_for_refusal(daemon: &mut Daemon) {
+pub(crate) fn wait_for_refusal(daemon: &mut Daemon) {
     let began = Instant::now();
     while !daemon.has_logged("found data inconsistency with peers") {
         let starts = daemon.has_logged("ready to serve") || began.elapsed() > WAIT;

@@ -7,47 +7,47 @@
 use crate::support::WAIT_MAX;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
-pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-pub const DATA: u8 = 0;
-pub const HEADERS: u8 = 1;
-pub const RST_STREAM: u8 = 3;
-pub const SETTINGS: u8 = 4;
-pub const PING: u8 = 6;
-pub const WINDOW_UPDATE: u8 = 8;
-pub const CONTINUATION: u8 = 9;
-pub const END_STREAM: u8 = 1;
-pub const END_HEADERS: u8 = 4;
+pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+pub(crate) const DATA: u8 = 0;
+pub(crate) const HEADERS: u8 = 1;
+pub(crate) const RST_STREAM: u8 = 3;
+pub(crate) const SETTINGS: u8 = 4;
+pub(crate) const PING: u8 = 6;
+pub(crate) const WINDOW_UPDATE: u8 = 8;
+pub(crate) const CONTINUATION: u8 = 9;
+pub(crate) const END_STREAM: u8 = 1;
+pub(crate) const END_HEADERS: u8 = 4;
 
-pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+pub(crate) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let len = (payload.len() as u32).to_be_bytes();
     let head = [&len[1..], &[kind, flags], &stream.to_be_bytes()[..]].concat();
     [&head[..], payload].concat()
 }
 
 /// Encodes a field with a literal name, without storing it in the table.
-pub fn field(name: &str, value: &str) -> Vec<u8> {
+pub(crate) fn field(name: &str, value: &str) -> Vec<u8> {
     [&[0, name.len() as u8], name.as_bytes(), &[value.len() as u8], value.as_bytes()].concat()
 }
 
 /// Encodes the headers of a call. 0x83 and 0x86 stand for `:method: POST` and `:scheme: http`.
-pub fn call(path: &str) -> Vec<u8> {
+pub(crate) fn call(path: &str) -> Vec<u8> {
     let path = [&[4, path.len() as u8], path.as_bytes()].concat();
     let fields = [field("content-type", "application/grpc"), field("te", "trailers")].concat();
     [&[0x83, 0x86][..], &path, &field(":authority", "localhost"), &fields].concat()
 }
 
-pub struct RawClient<S>(S);
+pub(crate) struct RawClient<S>(S);
 
 impl<S: AsyncRead + AsyncWrite + Unpin> RawClient<S> {
     /// Sends the greeting and then these frames.
-    pub async fn open(mut stream: S, frames: &[u8]) -> RawClient<S> {
+    pub(crate) async fn open(mut stream: S, frames: &[u8]) -> RawClient<S> {
         stream.write_all(&[PREFACE, &frame(SETTINGS, 0, 0, &[]), frames].concat()).await.expect("sent");
         stream.flush().await.expect("sent");
         RawClient(stream)
     }
 
     /// Returns the flags and the payload of the next frame of this type, or `None` once the connection has ended.
-    pub async fn next_of(&mut self, kind: u8) -> Option<(u8, Vec<u8>)> {
+    pub(crate) async fn next_of(&mut self, kind: u8) -> Option<(u8, Vec<u8>)> {
         let read = async {
             loop {
                 let mut head = [0; 9];

@@ -10,7 +10,7 @@ use cairn_proto::{errors, etcdserverpb as pb};
 use std::{process::Command, time::Duration};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 
-pub const KEY: &str = r#"{"key":"aw=="}"#;
+pub(crate) const KEY: &str = r#"{"key":"aw=="}"#;
 const WATCH: &str = r#"{"create_request":{"key":"aw=="}}"#;
 const REST: &str = "--rest-prefix=/kv";
 const SITE: &str = "http://site.example:8080";

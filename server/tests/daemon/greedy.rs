@@ -4,8 +4,8 @@
 //! CI floods all methods at once, which finds a protocol or a kind of call that is outside the budget. A full run also
 //! floods each method alone, which finds a single one.
 
-pub mod clients;
-pub mod requests;
+pub(crate) mod clients;
+pub(crate) mod requests;
 
 use crate::{
     beside::is_full,

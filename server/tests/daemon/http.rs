@@ -8,7 +8,7 @@ use tokio::{
     net::TcpStream,
 };
 
-pub struct HttpResponse {
+pub(crate) struct HttpResponse {
     pub status: u16,
     /// The names are in lower case.
     pub headers: BTreeMap<String, String>,
@@ -16,7 +16,7 @@ pub struct HttpResponse {
 }
 
 /// Sends one HTTP/1.1 request with these header lines.
-pub async fn request(address: &str, method: &str, path: &str, headers: &str) -> HttpResponse {
+pub(crate) async fn request(address: &str, method: &str, path: &str, headers: &str) -> HttpResponse {
     let mut stream = TcpStream::connect(address).await.expect("it listens");
     let host = if headers.to_ascii_lowercase().contains("host:") { "" } else { "host: localhost\r\n" };
     let request = format!("{method} {path} HTTP/1.1\r\n{host}connection: close\r\n{headers}\r\n");
@@ -35,7 +35,7 @@ pub async fn request(address: &str, method: &str, path: &str, headers: &str) -> 
     }
 }
 
-pub async fn get(address: &str, path: &str) -> HttpResponse {
+pub(crate) async fn get(address: &str, path: &str) -> HttpResponse {
     request(address, "GET", path, "").await
 }
 

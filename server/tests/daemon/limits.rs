@@ -33,7 +33,7 @@ use prost::Message;
 use std::time::{Duration, Instant};
 use tonic::{Code, Status, transport::Channel};
 
-pub async fn call(
+pub(crate) async fn call(
     channel: Channel,
     token: &str,
     method: &Method,
@@ -45,7 +45,7 @@ pub async fn call(
     Ok(grpc.unary(with_token(token, request), path, tonic_prost::ProstCodec::default()).await?.into_inner())
 }
 
-pub fn limit(subject: Subject, count: u64, bytes: u64) -> ChangeRequest {
+pub(crate) fn limit(subject: Subject, count: u64, bytes: u64) -> ChangeRequest {
     ChangeRequest::set(subject, Some(count), Some(bytes), None)
 }
 

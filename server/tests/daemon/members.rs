@@ -18,19 +18,19 @@ use tonic::transport::{Channel, Endpoint};
 
 /// The name and URLs of a member.
 #[derive(Clone)]
-pub struct MemberUrls {
+pub(crate) struct MemberUrls {
     pub name: String,
     pub peer: String,
     pub client: String,
 }
 
 impl MemberUrls {
-    pub fn new(name: impl Into<String>) -> MemberUrls {
+    pub(crate) fn new(name: impl Into<String>) -> MemberUrls {
         MemberUrls { name: name.into(), peer: free_url("http"), client: free_url("http") }
     }
 
     /// Returns the URLs of a member that its peers dial over TLS.
-    pub fn secure(name: impl Into<String>) -> MemberUrls {
+    pub(crate) fn secure(name: impl Into<String>) -> MemberUrls {
         MemberUrls { peer: free_url("https"), ..MemberUrls::new(name) }
     }
 
@@ -45,32 +45,32 @@ impl MemberUrls {
             .collect()
     }
 
-    pub async fn channel(&self) -> Channel {
+    pub(crate) async fn channel(&self) -> Channel {
         let endpoint = Endpoint::from_shared(self.client.clone()).expect("a URL");
         until(|| async { endpoint.connect().await.ok() }).await
     }
 
-    pub async fn kv(&self) -> KvClient<Channel> {
+    pub(crate) async fn kv(&self) -> KvClient<Channel> {
         KvClient::new(self.channel().await).max_decoding_message_size(usize::MAX)
     }
 
-    pub async fn watch(&self) -> WatchClient<Channel> {
+    pub(crate) async fn watch(&self) -> WatchClient<Channel> {
         WatchClient::new(self.channel().await)
     }
 
-    pub async fn lease(&self) -> LeaseClient<Channel> {
+    pub(crate) async fn lease(&self) -> LeaseClient<Channel> {
         LeaseClient::new(self.channel().await)
     }
 
-    pub async fn cluster(&self) -> ClusterClient<Channel> {
+    pub(crate) async fn cluster(&self) -> ClusterClient<Channel> {
         ClusterClient::new(self.channel().await)
     }
 
-    pub async fn maintenance(&self) -> MaintenanceClient<Channel> {
+    pub(crate) async fn maintenance(&self) -> MaintenanceClient<Channel> {
         MaintenanceClient::new(self.channel().await)
     }
 
-    pub async fn auth(&self) -> AuthClient<Channel> {
+    pub(crate) async fn auth(&self) -> AuthClient<Channel> {
         AuthClient::new(self.channel().await)
     }
 }
@@ -79,7 +79,7 @@ fn free_url(scheme: &str) -> String {
     format!("{scheme}://127.0.0.1:{}", free_port())
 }
 
-pub struct Members {
+pub(crate) struct Members {
     all_urls: Vec<MemberUrls>,
     flags: Vec<Vec<String>>,
     running: Vec<Option<Daemon>>,
@@ -87,18 +87,21 @@ pub struct Members {
 
 impl Members {
     /// Starts a new cluster of `count` members. `more` adds to the flags of each.
-    pub fn start(count: usize, more: &[&str]) -> Members {
+    pub(crate) fn start(count: usize, more: &[&str]) -> Members {
         Self::start_each(count, |_| more)
     }
 
     /// Does the same with different flags for each.
-    pub fn start_each<'a>(count: usize, more: impl Fn(usize) -> &'a [&'a str]) -> Members {
+    pub(crate) fn start_each<'a>(count: usize, more: impl Fn(usize) -> &'a [&'a str]) -> Members {
         let all_urls = (0..count).map(|i| MemberUrls::new(format!("m{i}"))).collect();
         Self::start_at(all_urls, |i, _| more(i).iter().map(|flag| (*flag).to_owned()).collect())
     }
 
     /// Does the same with these URLs.
-    pub fn start_at(all_urls: Vec<MemberUrls>, more: impl Fn(usize, &MemberUrls) -> Vec<String>) -> Members {
+    pub(crate) fn start_at(
+        all_urls: Vec<MemberUrls>,
+        more: impl Fn(usize, &MemberUrls) -> Vec<String>,
+    ) -> Members {
         let named: Vec<String> = all_urls.iter().map(MemberUrls::named).collect();
         let mut members = Members { all_urls: Vec::new(), flags: Vec::new(), running: Vec::new() };
         let mut spawned = Vec::new();
@@ -113,7 +116,7 @@ impl Members {
     }
 
     /// Adds a new member that will join the running ones. `more` adds to its flags.
-    pub fn join(&mut self, urls: MemberUrls, more: &[String]) -> usize {
+    pub(crate) fn join(&mut self, urls: MemberUrls, more: &[String]) -> usize {
         let named: Vec<String> = self.live().into_iter().map(|i| self.all_urls[i].named()).collect();
         let mut flags = urls.flags(&[named, vec![urls.named()]].concat());
         flags.push("--initial-cluster-state=existing".to_owned());
@@ -124,57 +127,57 @@ impl Members {
         self.len() - 1
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.all_urls.len()
     }
 
-    pub fn urls(&self, i: usize) -> MemberUrls {
+    pub(crate) fn urls(&self, i: usize) -> MemberUrls {
         self.all_urls[i].clone()
     }
 
     /// Returns the running members.
-    pub fn live(&self) -> Vec<usize> {
+    pub(crate) fn live(&self) -> Vec<usize> {
         (0..self.len()).filter(|i| self.running[*i].is_some()).collect()
     }
 
-    pub fn spawn(&self, i: usize, dir: TempDir) -> Daemon {
+    pub(crate) fn spawn(&self, i: usize, dir: TempDir) -> Daemon {
         self.spawn_with(i, dir, &[])
     }
 
     /// Does the same with more flags.
-    pub fn spawn_with(&self, i: usize, dir: TempDir, more: &[&str]) -> Daemon {
+    pub(crate) fn spawn_with(&self, i: usize, dir: TempDir, more: &[&str]) -> Daemon {
         let flags = self.flags[i].iter().map(String::as_str).chain(more.iter().copied());
         Daemon::spawn(dir, &flags.collect::<Vec<_>>())
     }
 
-    pub fn member(&mut self, i: usize) -> &mut Daemon {
+    pub(crate) fn member(&mut self, i: usize) -> &mut Daemon {
         self.running[i].as_mut().expect("it runs")
     }
 
     /// Takes a member out of the list, so that the test can end or inspect it.
-    pub fn take(&mut self, i: usize) -> Daemon {
+    pub(crate) fn take(&mut self, i: usize) -> Daemon {
         self.running[i].take().expect("it runs")
     }
 
     /// Puts a member that the test has started back into the list.
-    pub fn put_back(&mut self, i: usize, daemon: Daemon) {
+    pub(crate) fn put_back(&mut self, i: usize, daemon: Daemon) {
         self.running[i] = Some(daemon);
     }
 
     /// Kills a member with SIGKILL.
-    pub fn kill(&mut self, i: usize) -> TempDir {
+    pub(crate) fn kill(&mut self, i: usize) -> TempDir {
         let mut daemon = self.take(i);
         daemon.signal(Signal::KILL);
         daemon.wait_for_any_end();
         daemon.stop_ended()
     }
 
-    pub fn restart(&mut self, i: usize, dir: TempDir) {
+    pub(crate) fn restart(&mut self, i: usize, dir: TempDir) {
         self.running[i] = Some(self.spawn(i, dir).ready());
     }
 
     /// Returns the members of the cluster, as this one has applied them.
-    pub async fn list(&self, i: usize) -> Vec<pb::Member> {
+    pub(crate) async fn list(&self, i: usize) -> Vec<pb::Member> {
         let mut cluster = self.all_urls[i].cluster().await;
         cluster
             .member_list(pb::MemberListRequest { linearizable: true })
@@ -184,14 +187,14 @@ impl Members {
             .members
     }
 
-    pub async fn id(&self, i: usize) -> u64 {
+    pub(crate) async fn id(&self, i: usize) -> u64 {
         let status =
             self.all_urls[i].maintenance().await.status(pb::StatusRequest {}).await.expect("a status");
         status.into_inner().header.expect("a header").member_id
     }
 
     /// Returns the leader, once all running members agree on it.
-    pub async fn leader(&self) -> usize {
+    pub(crate) async fn leader(&self) -> usize {
         let mut clients = Vec::new();
         for i in self.live() {
             clients.push((i, self.all_urls[i].maintenance().await));
@@ -210,7 +213,7 @@ impl Members {
     }
 
     /// Returns the different hashes of all running members, with their revisions.
-    pub async fn hashes(&self) -> BTreeSet<(u32, i64)> {
+    pub(crate) async fn hashes(&self) -> BTreeSet<(u32, i64)> {
         let mut hashes = BTreeSet::new();
         for i in self.live() {
             // A linearizable read makes sure that the member has applied everything.
@@ -226,7 +229,7 @@ impl Members {
 }
 
 /// Runs a test with several processes, within a time limit.
-pub fn run(test: impl Future<Output = ()>) {
+pub(crate) fn run(test: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let bounded = async { tokio::time::timeout(4 * WAIT_MAX, test).await };
     runtime.expect("a runtime").block_on(bounded).expect("the test ends in time");

@@ -39,7 +39,7 @@ async fn healthy<T, F: Future<Output = Result<Response<T>, Status>>>(http_reques
 }
 
 /// Adds a member. If it already exists, an earlier attempt succeeded, but its leader was lost before it could answer.
-pub async fn add(through: &MemberUrls, urls: &MemberUrls, is_learner: bool) -> pb::MemberAddResponse {
+pub(crate) async fn add(through: &MemberUrls, urls: &MemberUrls, is_learner: bool) -> pb::MemberAddResponse {
     let cluster = through.cluster().await;
     healthy(|| async {
         let mut cluster = cluster.clone();
@@ -58,7 +58,7 @@ pub async fn add(through: &MemberUrls, urls: &MemberUrls, is_learner: bool) -> p
 
 /// Removes a member. If it is already gone, an earlier attempt succeeded, but its leader was lost before it could
 /// answer.
-pub async fn remove(through: &MemberUrls, id: u64) -> pb::MemberRemoveResponse {
+pub(crate) async fn remove(through: &MemberUrls, id: u64) -> pb::MemberRemoveResponse {
     let cluster = through.cluster().await;
     healthy(|| async {
         let mut cluster = cluster.clone();
@@ -326,12 +326,12 @@ fn a_joined_member_that_lost_its_disk_is_refused_and_so_is_a_cluster_named_wrong
 }
 
 /// Sends one request to a peer port. Returns status and body.
-pub async fn http_request(url: &str, method: &str, path: &str, body: &str) -> (u16, String) {
+pub(crate) async fn http_request(url: &str, method: &str, path: &str, body: &str) -> (u16, String) {
     http_request_with(url, method, path, body.as_bytes(), &[]).await
 }
 
 /// Does the same with these headers.
-pub async fn http_request_with(
+pub(crate) async fn http_request_with(
     url: &str,
     method: &str,
     path: &str,

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const PAGE: &str = include_str!("../../../tests/rules/metrics.tsv");
 
 /// Returns the families by name, with their type and the names of their labels.
-pub fn families(text: &str) -> BTreeMap<String, (String, BTreeSet<String>)> {
+pub(crate) fn families(text: &str) -> BTreeMap<String, (String, BTreeSet<String>)> {
     let mut families = BTreeMap::new();
     for line in text.lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
         let (name, kind) = line.split_once(' ').expect("a type");
@@ -120,7 +120,7 @@ fn only_the_leader_shows_how_much_of_the_log_each_member_has() {
 }
 
 /// Returns the families that the page marks in this way.
-pub fn rows(wanted: &str) -> BTreeMap<String, (String, BTreeSet<String>)> {
+pub(crate) fn rows(wanted: &str) -> BTreeMap<String, (String, BTreeSet<String>)> {
     let mut lines = PAGE.lines();
     assert!(lines.next().is_some_and(|head| head.ends_with("\tcairn")), "the column is there");
     let mut served = BTreeMap::new();

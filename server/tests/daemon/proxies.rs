@@ -20,7 +20,7 @@ fn spawn(command: &str, flags: &[&str]) -> Daemon {
     Daemon::spawn_command(&[&[command, "start", "--listen-addr=127.0.0.1:0"], flags].concat())
 }
 
-pub fn start(command: &str, flags: &[&str]) -> Daemon {
+pub(crate) fn start(command: &str, flags: &[&str]) -> Daemon {
     let mut proxy = spawn(command, flags);
     proxy.wait_for(if command == "gateway" {
         "ready to proxy client requests"
@@ -50,7 +50,7 @@ async fn keys(of: &Daemon) -> Vec<bytes::Bytes> {
         .collect()
 }
 
-pub fn create(key: &'static str, start_revision: i64) -> RequestUnion {
+pub(crate) fn create(key: &'static str, start_revision: i64) -> RequestUnion {
     RequestUnion::CreateRequest(pb::WatchCreateRequest {
         key: key.into(),
         start_revision,
@@ -58,17 +58,17 @@ pub fn create(key: &'static str, start_revision: i64) -> RequestUnion {
     })
 }
 
-pub struct Watch {
+pub(crate) struct Watch {
     requests: mpsc::UnboundedSender<pb::WatchRequest>,
     responses: tonic::Streaming<pb::WatchResponse>,
 }
 
 impl Watch {
-    pub async fn open(at: &Daemon, token: &str) -> Watch {
+    pub(crate) async fn open(at: &Daemon, token: &str) -> Watch {
         Watch::open_with(at, token, &[]).await
     }
 
-    pub async fn open_with(at: &Daemon, token: &str, headers: &[(&'static str, &str)]) -> Watch {
+    pub(crate) async fn open_with(at: &Daemon, token: &str, headers: &[(&'static str, &str)]) -> Watch {
         let (requests, mut queue) = mpsc::unbounded_channel();
         let stream = futures_util::stream::poll_fn(move |context| queue.poll_recv(context));
         let mut client = at.watch().await.max_decoding_message_size(usize::MAX);
@@ -85,13 +85,13 @@ impl Watch {
         watch
     }
 
-    pub async fn ask(&mut self, request: RequestUnion) -> pb::WatchResponse {
+    pub(crate) async fn ask(&mut self, request: RequestUnion) -> pb::WatchResponse {
         self.requests.send(pb::WatchRequest { request_union: Some(request) }).expect("it is open");
         self.next().await
     }
 
     /// Sends a request that ends the stream, and returns the status code.
-    pub async fn ends_at(&mut self, request: RequestUnion) -> tonic::Code {
+    pub(crate) async fn ends_at(&mut self, request: RequestUnion) -> tonic::Code {
         self.requests.send(pb::WatchRequest { request_union: Some(request) }).expect("it is open");
         self.responses.message().await.expect_err("the stream ends").code()
     }

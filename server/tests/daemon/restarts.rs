@@ -51,7 +51,7 @@ use tokio::{
 use tonic::{Code, Request, Status, Streaming};
 
 /// After this status the Go client repeats every unary call, also a write. A login and a keep-alive keep their code.
-pub fn is_repeated(status: &Status) -> bool {
+pub(crate) fn is_repeated(status: &Status) -> bool {
     (status.code(), status.message()) == (Code::Unavailable, "there is no connection available")
 }
 
@@ -373,7 +373,7 @@ async fn watch_with(urls: &MemberUrls, token: &str) -> Streaming<pb::WatchRespon
 }
 
 /// Checks that a member refuses a token in the words after which clients log in again.
-pub async fn assert_asks_for_a_login(urls: &MemberUrls, token: &str) {
+pub(crate) async fn assert_asks_for_a_login(urls: &MemberUrls, token: &str) {
     let invalid = "etcdserver: invalid auth token";
     let status = urls.kv().await.put(with_token(token, put("k", "v"))).await.expect_err("a forgotten token");
     assert_eq!((status.code(), status.message()), (Code::Unauthenticated, invalid));

@@ -27,13 +27,13 @@ use std::{
 use tempfile::{NamedTempFile, TempDir};
 use tonic::transport::{Channel, Endpoint};
 
-pub const PROGRAM: &str = env!("CARGO_BIN_EXE_cairn");
+pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_cairn");
 const LIFE_S: u32 = 300;
 /// The longest time that a test waits for anything.
-pub const WAIT_MAX: Duration = Duration::from_secs(60);
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(5);
 
-pub struct Daemon {
+pub(crate) struct Daemon {
     /// The first field, so that the daemon has ended before its directory is removed.
     process: ServerProcess,
     dir: TempDir,
@@ -48,22 +48,22 @@ pub struct Daemon {
 
 impl Daemon {
     /// Starts a daemon with these flags, and those for its directory and ports.
-    pub fn start(flags: &[&str]) -> Daemon {
+    pub(crate) fn start(flags: &[&str]) -> Daemon {
         Self::start_in(tempfile::tempdir().expect("a directory"), flags)
     }
 
     /// Does the same in a directory that may have data.
-    pub fn start_in(dir: TempDir, flags: &[&str]) -> Daemon {
+    pub(crate) fn start_in(dir: TempDir, flags: &[&str]) -> Daemon {
         Self::spawn(dir, flags).ready()
     }
 
     /// Starts a daemon with these environment variables.
-    pub fn start_with_env(env: &[(&str, &str)]) -> Daemon {
+    pub(crate) fn start_with_env(env: &[(&str, &str)]) -> Daemon {
         Self::spawn_with_env(tempfile::tempdir().expect("a directory"), &[], env).ready()
     }
 
     /// Waits until the daemon serves clients.
-    pub fn ready(self) -> Daemon {
+    pub(crate) fn ready(self) -> Daemon {
         let mut daemon = self;
         while !daemon.has_logged("successfully notified") && !daemon.has_logged("notifying init daemon") {
             assert!(daemon.read_line(), "it ended before it was ready: {:#?}", daemon.log);
@@ -84,7 +84,7 @@ impl Daemon {
     }
 
     /// Starts a daemon without waiting for it.
-    pub fn spawn(dir: TempDir, flags: &[&str]) -> Daemon {
+    pub(crate) fn spawn(dir: TempDir, flags: &[&str]) -> Daemon {
         Self::spawn_with_env(dir, flags, &[])
     }
 
@@ -95,7 +95,7 @@ impl Daemon {
     }
 
     /// Starts the program with exactly these arguments, for a command that is not a member.
-    pub fn spawn_command(arguments: &[&str]) -> Daemon {
+    pub(crate) fn spawn_command(arguments: &[&str]) -> Daemon {
         Self::spawn_program(tempfile::tempdir().expect("a directory"), arguments, &[])
     }
 
@@ -112,7 +112,7 @@ impl Daemon {
     ///
     /// # Panics
     /// If a line is not an object with etcd's keys (LG-5).
-    pub fn read_line(&mut self) -> bool {
+    pub(crate) fn read_line(&mut self) -> bool {
         self.process.read_line(WAIT_MAX).map(|line| self.keep(&line)).is_some()
     }
 
@@ -126,20 +126,20 @@ impl Daemon {
     }
 
     /// Returns true if a line has this text in its message or its cause.
-    pub fn has_logged(&self, message: &str) -> bool {
+    pub(crate) fn has_logged(&self, message: &str) -> bool {
         let contains = |value: &serde_json::Value| value.as_str().is_some_and(|text| text.contains(message));
         self.log.iter().any(|line| contains(&line["msg"]) || contains(&line["error"]))
     }
 
     /// Waits for a line with this message.
-    pub fn wait_for(&mut self, message: &str) {
+    pub(crate) fn wait_for(&mut self, message: &str) {
         while !self.has_logged(message) {
             assert!(self.read_line(), "it ended and never said {message:?}: {:#?}", self.log);
         }
     }
 
     /// Waits for a line for which `is` returns true.
-    pub fn wait_for_line(&mut self, what: &str, is: impl Fn(&serde_json::Value) -> bool) {
+    pub(crate) fn wait_for_line(&mut self, what: &str, is: impl Fn(&serde_json::Value) -> bool) {
         let begin = Instant::now();
         while !self.log.iter().any(&is) {
             assert!(self.read_line(), "it ended and never said {what}: {:#?}", self.log);
@@ -148,14 +148,14 @@ impl Daemon {
     }
 
     /// Reads all lines that the daemon has written so far.
-    pub fn read_all(&mut self) {
+    pub(crate) fn read_all(&mut self) {
         while let Some(line) = self.process.try_read_line() {
             self.keep(&line);
         }
     }
 
     /// Waits for a new line with this message and this field.
-    pub fn wait_for_new(&mut self, message: &str, field: &str, value: &str) {
+    pub(crate) fn wait_for_new(&mut self, message: &str, field: &str, value: &str) {
         loop {
             assert!(self.read_line(), "it ended and never said {message:?} anew: {:#?}", self.log);
             let line = self.log.last().expect("just read");
@@ -165,12 +165,12 @@ impl Daemon {
         }
     }
 
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         self.dir.path()
     }
 
     /// Returns the log, all files of the data directory, and these pages, to search them for secrets.
-    pub fn everything(&self, pages: &[&str]) -> Vec<(String, Vec<u8>)> {
+    pub(crate) fn everything(&self, pages: &[&str]) -> Vec<(String, Vec<u8>)> {
         let mut all = vec![("the log".to_owned(), format!("{:?}", self.log).into_bytes())];
         all.extend(pages.iter().map(|page| ("a page".to_owned(), page.as_bytes().to_vec())));
         let mut open = vec![self.data_dir()];
@@ -185,86 +185,86 @@ impl Daemon {
         all
     }
 
-    pub fn data_dir(&self) -> PathBuf {
+    pub(crate) fn data_dir(&self) -> PathBuf {
         self.path().join("data")
     }
 
-    pub fn url(&self) -> String {
+    pub(crate) fn url(&self) -> String {
         format!("http://{}", self.clients[0])
     }
 
-    pub async fn channel(&self) -> Channel {
+    pub(crate) async fn channel(&self) -> Channel {
         let endpoint = Endpoint::from_shared(self.url()).expect("a URL");
         endpoint.connect().await.expect("a ready daemon takes connections")
     }
 
-    pub async fn kv(&self) -> KvClient<Channel> {
+    pub(crate) async fn kv(&self) -> KvClient<Channel> {
         KvClient::new(self.channel().await).max_decoding_message_size(usize::MAX)
     }
 
-    pub async fn watch(&self) -> WatchClient<Channel> {
+    pub(crate) async fn watch(&self) -> WatchClient<Channel> {
         WatchClient::new(self.channel().await)
     }
 
-    pub async fn lease(&self) -> LeaseClient<Channel> {
+    pub(crate) async fn lease(&self) -> LeaseClient<Channel> {
         LeaseClient::new(self.channel().await)
     }
 
-    pub async fn lock(&self) -> LockClient<Channel> {
+    pub(crate) async fn lock(&self) -> LockClient<Channel> {
         LockClient::new(self.channel().await)
     }
 
-    pub async fn election(&self) -> ElectionClient<Channel> {
+    pub(crate) async fn election(&self) -> ElectionClient<Channel> {
         ElectionClient::new(self.channel().await)
     }
 
-    pub async fn cluster(&self) -> ClusterClient<Channel> {
+    pub(crate) async fn cluster(&self) -> ClusterClient<Channel> {
         ClusterClient::new(self.channel().await)
     }
 
-    pub async fn maintenance(&self) -> MaintenanceClient<Channel> {
+    pub(crate) async fn maintenance(&self) -> MaintenanceClient<Channel> {
         MaintenanceClient::new(self.channel().await)
     }
 
-    pub async fn health(&self) -> HealthClient<Channel> {
+    pub(crate) async fn health(&self) -> HealthClient<Channel> {
         HealthClient::new(self.channel().await)
     }
 
     /// Sends a signal to the daemon itself, not to `timeout`.
-    pub fn signal(&self, signal: Signal) {
+    pub(crate) fn signal(&self, signal: Signal) {
         self.process.signal(signal);
     }
 
     /// Returns the daemon's own process id.
-    pub fn pid(&self) -> Pid {
+    pub(crate) fn pid(&self) -> Pid {
         self.process.pid().expect("it runs")
     }
 
-    pub fn pid_number(&self) -> u32 {
+    pub(crate) fn pid_number(&self) -> u32 {
         self.pid().as_raw_nonzero().get().cast_unsigned()
     }
 
     /// Waits until the daemon ends, and reads the rest of its log.
-    pub fn wait(&mut self) -> ExitStatus {
+    pub(crate) fn wait(&mut self) -> ExitStatus {
         while self.read_line() {}
         self.process.wait()
     }
 
     /// Does the same for a daemon that may crash. Its last lines need not be log lines.
-    pub fn wait_for_any_end(&mut self) -> (ExitStatus, String) {
+    pub(crate) fn wait_for_any_end(&mut self) -> (ExitStatus, String) {
         let status = self.process.wait();
         (status, std::iter::from_fn(|| self.process.try_read_line()).map(|line| line + "\n").collect())
     }
 
     /// Ends the daemon with `SIGTERM`. Returns its directory.
-    pub fn stop(mut self) -> TempDir {
+    pub(crate) fn stop(mut self) -> TempDir {
         self.signal(Signal::TERM);
         self.wait();
         self.stop_ended()
     }
 
     /// Returns the directory of a daemon that has ended.
-    pub fn stop_ended(mut self) -> TempDir {
+    pub(crate) fn stop_ended(mut self) -> TempDir {
         std::mem::replace(&mut self.dir, tempfile::tempdir().expect("a directory"))
     }
 }
@@ -295,25 +295,25 @@ fn arguments(dir: &Path) -> Vec<String> {
 }
 
 /// Runs the program to its end. Returns its exit status and both outputs.
-pub fn run_to_end(arguments: &[&str], dir: &Path) -> (Option<i32>, String, String) {
+pub(crate) fn run_to_end(arguments: &[&str], dir: &Path) -> (Option<i32>, String, String) {
     let output = command(60, arguments, dir).output().expect("`timeout` of coreutils runs");
     let text = |bytes| String::from_utf8(bytes).expect("text");
     (output.status.code(), text(output.stdout), text(output.stderr))
 }
 
 /// Returns the resident memory of a process that no file backs.
-pub fn memory_of(pid: u32) -> u64 {
+pub(crate) fn memory_of(pid: u32) -> u64 {
     anonymous_memory(Pid::from_raw(pid.cast_signed()).expect("a process id"))
 }
 
 /// Runs a test against servers, within a time limit.
-pub fn run<T>(test: impl Future<Output = T>) -> T {
+pub(crate) fn run<T>(test: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async { tokio::time::timeout(WAIT_MAX, test).await }).expect("the test ends in time")
 }
 
 /// Asks again until an answer comes, within a time limit.
-pub async fn until<T, F: Future<Output = Option<T>>>(mut poll: impl FnMut() -> F) -> T {
+pub(crate) async fn until<T, F: Future<Output = Option<T>>>(mut poll: impl FnMut() -> F) -> T {
     let begin = Instant::now();
     loop {
         if let Some(found) = poll().await {
@@ -326,7 +326,7 @@ pub async fn until<T, F: Future<Output = Option<T>>>(mut poll: impl FnMut() -> F
 
 /// Sends one message by hand, with these headers added to gRPC's own, and closes the client's direction. Returns the
 /// status.
-pub async fn raw_call(
+pub(crate) async fn raw_call(
     address: &str,
     path: &str,
     headers: &[(&str, &str)],
@@ -340,7 +340,12 @@ pub async fn raw_call(
 }
 
 /// Sends any body by hand. Returns the status.
-pub async fn raw_body<B>(address: &str, path: &str, headers: &[(&str, &[u8])], body: B) -> (u32, String)
+pub(crate) async fn raw_body<B>(
+    address: &str,
+    path: &str,
+    headers: &[(&str, &[u8])],
+    body: B,
+) -> (u32, String)
 where
     B: http_body::Body<Data = bytes::Bytes> + Send + Unpin + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -350,7 +355,7 @@ where
 }
 
 /// Does the same, and also returns the bytes before the status.
-pub async fn raw_response<B>(
+pub(crate) async fn raw_response<B>(
     address: &str,
     path: &str,
     headers: &[(&str, &[u8])],
@@ -379,7 +384,7 @@ where
 }
 
 /// Ends a daemon, and checks that it has logged no panic.
-pub fn quiet_end(daemon: Daemon) {
+pub(crate) fn quiet_end(daemon: Daemon) {
     let mut daemon = daemon;
     daemon.signal(Signal::TERM);
     daemon.wait();
@@ -388,7 +393,7 @@ pub fn quiet_end(daemon: Daemon) {
 }
 
 /// Checks that none of the secrets appears in any of the texts (S11).
-pub fn assert_hidden(everything: &[(String, Vec<u8>)], secrets: &[&str]) {
+pub(crate) fn assert_hidden(everything: &[(String, Vec<u8>)], secrets: &[&str]) {
     assert!(everything.len() > 3, "the data directory was read");
     assert!(secrets.iter().all(|secret| secret.len() >= 8), "shorter letters are found by accident");
     for (name, bytes) in everything {

@@ -14,16 +14,16 @@ use std::io::{Read as _, Write as _};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tungstenite::{WebSocket, protocol::Role};
 
-pub type Headers<'a> = &'a [(&'a str, &'a str)];
+pub(crate) type Headers<'a> = &'a [(&'a str, &'a str)];
 
-pub const UPGRADE: Headers<'static> = &[
+pub(crate) const UPGRADE: Headers<'static> = &[
     ("connection", "Upgrade"),
     ("upgrade", "websocket"),
     ("sec-websocket-version", "13"),
     ("sec-websocket-key", "MDEyMzQ1Njc4OWFiY2RlZg=="),
 ];
 
-pub struct Reply {
+pub(crate) struct Reply {
     pub status: u16,
     pub headers: http::HeaderMap,
     body: Incoming,
@@ -31,12 +31,17 @@ pub struct Reply {
 }
 
 /// Sends a request such as `"PUT /kv/a"`.
-pub async fn send(daemon: &Daemon, request: &str, headers: Headers<'_>, body: impl AsRef<[u8]>) -> Reply {
+pub(crate) async fn send(
+    daemon: &Daemon,
+    request: &str,
+    headers: Headers<'_>,
+    body: impl AsRef<[u8]>,
+) -> Reply {
     let stream = tokio::net::TcpStream::connect(&daemon.clients[0]).await.expect("it listens");
     send_over(stream, request, headers, body.as_ref()).await.expect("an answer")
 }
 
-pub async fn send_over(
+pub(crate) async fn send_over(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     request: &str,
     headers: Headers<'_>,
@@ -57,7 +62,7 @@ pub async fn send_over(
 
 impl Reply {
     /// Reads through the next `end`, or to the end of the body.
-    pub async fn through(&mut self, end: &str) -> String {
+    pub(crate) async fn through(&mut self, end: &str) -> String {
         let len = loop {
             if let Some(at) = self.unread.windows(end.len()).position(|part| part == end.as_bytes()) {
                 break at + end.len();
@@ -69,23 +74,23 @@ impl Reply {
     }
 
     /// Returns the next chunk, or what has arrived of it.
-    pub async fn chunk(&mut self) -> Bytes {
+    pub(crate) async fn chunk(&mut self) -> Bytes {
         self.body.frame().await.expect("no end").expect("a whole body").into_data().expect("data")
     }
 
     /// Returns the next line as JSON.
-    pub async fn json(&mut self) -> Value {
+    pub(crate) async fn json(&mut self) -> Value {
         let line = self.through("\n").await;
         serde_json::from_str(&line).unwrap_or_else(|error| panic!("{error}: {line:?}"))
     }
 
-    pub async fn bytes(self) -> hyper::Result<Bytes> {
+    pub(crate) async fn bytes(self) -> hyper::Result<Bytes> {
         Ok(self.body.collect().await?.to_bytes())
     }
 }
 
 /// Opens a WebSocket, and sends one message. Also returns the head of the handshake's answer.
-pub fn socket(
+pub(crate) fn socket(
     daemon: &Daemon,
     path: &str,
     headers: Headers<'_>,
@@ -107,12 +112,12 @@ pub fn socket(
     (socket, head)
 }
 
-pub fn heard(socket: &mut WebSocket<std::net::TcpStream>) -> Value {
+pub(crate) fn heard(socket: &mut WebSocket<std::net::TcpStream>) -> Value {
     serde_json::from_slice(&socket.read().expect("a message").into_data()).expect("JSON")
 }
 
 /// Returns the sum of the samples that begin with this text.
-pub async fn metric(daemon: &Daemon, start: &str) -> f64 {
+pub(crate) async fn metric(daemon: &Daemon, start: &str) -> f64 {
     let path = if start.starts_with("etcd_grpc_proxy") { "GET /proxy/metrics" } else { "GET /metrics" };
     let page = send(daemon, path, &[], "").await.bytes().await.expect("a page");
     let lines = std::str::from_utf8(&page).expect("text").lines().filter(|line| line.starts_with(start));
@@ -121,6 +126,6 @@ pub async fn metric(daemon: &Daemon, start: &str) -> f64 {
 }
 
 /// Waits until that sum has this value.
-pub async fn metric_becomes(daemon: &Daemon, start: &str, value: u32) {
+pub(crate) async fn metric_becomes(daemon: &Daemon, start: &str, value: u32) {
     crate::support::until(|| async { (metric(daemon, start).await == f64::from(value)).then_some(()) }).await;
 }

@@ -76,7 +76,7 @@ impl From<cairn_proto::errors::WireError> for Failure {
 }
 
 /// Returns true if no server answered. etcd's own refusals use the same code, but their text begins with its name.
-pub fn is_transport_loss(answer: &Answer) -> bool {
+pub(super) fn is_transport_loss(answer: &Answer) -> bool {
     answer.as_ref().is_err_and(|f| f.code == Code::Unavailable as i32 && !f.text.starts_with("etcdserver"))
 }
 

@@ -17,7 +17,7 @@ const OPS_MAX: usize = 128;
 const TTL_MAX: i64 = 9_000_000_000;
 
 /// Returns all cases. Each leaves the store small for the next one.
-pub fn edges() -> Vec<Request> {
+pub(super) fn edges() -> Vec<Request> {
     let mut all = sizes();
     all.extend(op_counts());
     all.extend(empties());

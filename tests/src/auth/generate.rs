@@ -21,16 +21,16 @@ use super::ROOT_PASSWORD;
 use super::request::{AuthRequest, Caller};
 
 /// Number of login slots. Slot 0 is for root, the others for any user.
-pub const SLOTS: usize = 12;
+pub(super) const SLOTS: usize = 12;
 /// A slot for requests outside the random sequence.
-pub const SPARE_SLOT: usize = SLOTS - 1;
+pub(super) const SPARE_SLOT: usize = SLOTS - 1;
 
 const USERS: &[&str] = &["alice", "bob", "carol", "dave"];
 const ROLES: &[&str] = &["r", "s", "t", "root"];
 const KEYS: &[&str] = &["a", "b", "c", "d", "e", "f"];
 const LEASES: &[i64] = &[1, 2, 3];
 
-pub struct AuthGenerator {
+pub(super) struct AuthGenerator {
     rng: ChaCha8Rng,
     enabled: bool,
     passwords: BTreeMap<String, String>,
@@ -96,7 +96,7 @@ fn every_difference() -> Vec<(AuthRequest, Caller)> {
 }
 
 impl AuthGenerator {
-    pub fn new(seed: u64) -> AuthGenerator {
+    pub(super) fn new(seed: u64) -> AuthGenerator {
         let add = |name: &str, password: &str| AuthRequest::UserAdd {
             name: name.into(),
             password: password.into(),
@@ -123,7 +123,7 @@ impl AuthGenerator {
         }
     }
 
-    pub fn next(&mut self) -> (AuthRequest, Caller) {
+    pub(super) fn next(&mut self) -> (AuthRequest, Caller) {
         if let Some(first) = self.queue.pop() {
             return first;
         }
@@ -147,7 +147,7 @@ impl AuthGenerator {
         }
     }
 
-    pub fn observe(&mut self, request: &AuthRequest, answered: bool) {
+    pub(super) fn observe(&mut self, request: &AuthRequest, answered: bool) {
         match request {
             AuthRequest::Enable if answered => {
                 self.enabled = true;

@@ -83,14 +83,14 @@ pub(super) struct Wire {
 }
 
 impl Wire {
-    pub fn new(seed: u64, (from, to): Direction) -> Wire {
+    pub(super) fn new(seed: u64, (from, to): Direction) -> Wire {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         rng.set_stream((from as u64).rotate_left(32) ^ to as u64);
         Wire { rng, idle_at: Instant::now(), carried_bytes: 0 }
     }
 
     /// Puts a part on the link.
-    pub fn send(&mut self, link: Link, bytes: usize) -> Passage {
+    pub(super) fn send(&mut self, link: Link, bytes: usize) -> Passage {
         let now = Instant::now();
         self.idle_at = self.idle_at.max(now) + link.sending_time(bytes);
         let queue_time = self.idle_at - now;

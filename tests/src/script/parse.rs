@@ -23,45 +23,45 @@ struct Word {
 
 /// The unused words of a command.
 #[derive(Clone, Debug)]
-pub struct Words {
+pub(super) struct Words {
     line: String,
     words: Vec<Word>,
 }
 
 impl Words {
-    pub fn parse(line: &str) -> Words {
+    pub(super) fn parse(line: &str) -> Words {
         Words { line: line.to_owned(), words: split(line) }
     }
 
     /// Takes the next positional word.
-    pub fn bytes(&mut self) -> Bytes {
+    pub(super) fn bytes(&mut self) -> Bytes {
         assert!(!self.words.is_empty(), "{:?} ends too soon", self.line);
         self.words.remove(0).bytes.into()
     }
 
-    pub fn text(&mut self) -> String {
+    pub(super) fn text(&mut self) -> String {
         String::from_utf8(self.bytes().to_vec()).unwrap_or_else(|e| panic!("{:?}: {e}", self.line))
     }
 
-    pub fn number(&mut self) -> i64 {
+    pub(super) fn number(&mut self) -> i64 {
         let text = self.text();
         text.parse().unwrap_or_else(|e| panic!("{:?}: {text}: {e}", self.line))
     }
 
     /// Takes the bare word `name` from any position. Returns whether it was there.
-    pub fn flag(&mut self, name: &str) -> bool {
+    pub(super) fn flag(&mut self, name: &str) -> bool {
         let at = self.words.iter().position(|w| w.equals.is_none() && w.bytes == name.as_bytes());
         at.map(|at| self.words.remove(at)).is_some()
     }
 
-    pub fn option(&mut self, name: &str) -> Option<Bytes> {
+    pub(super) fn option(&mut self, name: &str) -> Option<Bytes> {
         let is_it = |w: &Word| w.equals.is_some_and(|at| &w.bytes[..at] == name.as_bytes());
         let at = self.words.iter().position(is_it)?;
         let word = self.words.remove(at);
         Some(word.bytes[name.len() + 1..].to_vec().into())
     }
 
-    pub fn option_number(&mut self, name: &str) -> Option<i64> {
+    pub(super) fn option_number(&mut self, name: &str) -> Option<i64> {
         let text = String::from_utf8(self.option(name)?.to_vec()).expect("a number is text");
         Some(text.parse().unwrap_or_else(|e| panic!("{:?}: {name}={text}: {e}", self.line)))
     }
@@ -71,7 +71,7 @@ impl Words {
     }
 
     /// Checks that every word was used.
-    pub fn end(self) {
+    pub(super) fn end(self) {
         assert!(self.words.is_empty(), "{:?}: not understood: {:?}", self.line, self.words);
     }
 
@@ -157,7 +157,7 @@ fn quoted(chars: &mut impl Iterator<Item = char>) -> Vec<u8> {
 }
 
 /// Parses `KEY [end=] [rev=] [limit=] [order=] [target=] [min_mod= …] [keys_only] [count_only] [serializable]`.
-pub fn range(words: &mut Words) -> RangeRequest {
+pub(super) fn range(words: &mut Words) -> RangeRequest {
     RangeRequest {
         key: words.bytes(),
         range_end: words.option("end").unwrap_or_default(),
@@ -178,7 +178,7 @@ pub fn range(words: &mut Words) -> RangeRequest {
 }
 
 /// Parses `KEY VALUE [lease=] [prev] [ignore_value] [ignore_lease]`. `VALUE` may be `BYTE*COUNT`.
-pub fn put(words: &mut Words) -> PutRequest {
+pub(super) fn put(words: &mut Words) -> PutRequest {
     let prev_kv = words.flag("prev");
     let ignore_value = words.flag("ignore_value");
     let ignore_lease = words.flag("ignore_lease");
@@ -202,7 +202,7 @@ fn long(value: Bytes) -> Bytes {
 }
 
 /// Parses `KEY [end=] [prev]`.
-pub fn delete(words: &mut Words) -> DeleteRangeRequest {
+pub(super) fn delete(words: &mut Words) -> DeleteRangeRequest {
     DeleteRangeRequest {
         range_end: words.option("end").unwrap_or_default(),
         prev_kv: words.flag("prev"),
@@ -211,7 +211,7 @@ pub fn delete(words: &mut Words) -> DeleteRangeRequest {
 }
 
 /// Parses `[if (COMPARE; …)] [then (OP; …)] [else (OP; …)]`, in this order.
-pub fn txn(words: &mut Words) -> TxnRequest {
+pub(super) fn txn(words: &mut Words) -> TxnRequest {
     let mut list = |name: &str| if words.flag_first(name) { words.list() } else { Vec::new() };
     TxnRequest {
         compare: list("if").into_iter().map(compare).collect(),
@@ -276,7 +276,7 @@ fn compare(mut words: Words) -> Compare {
 }
 
 /// Parses `KEY [end=] [rev=] [id=] [progress] [prev] [fragment] [noput] [nodelete]`.
-pub fn watch(words: &mut Words) -> WatchCreateRequest {
+pub(super) fn watch(words: &mut Words) -> WatchCreateRequest {
     let mut filters = Vec::new();
     filters.extend(words.flag("noput").then_some(0));
     filters.extend(words.flag("nodelete").then_some(1));

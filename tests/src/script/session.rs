@@ -39,7 +39,7 @@ const REPEATS_MAX: usize = 1_000;
 
 type Lines = Result<Vec<String>, Status>;
 
-pub struct Session {
+pub(super) struct Session {
     server: Server,
     client: Client,
     watches: BTreeMap<String, Stream<WatchRequest, WatchResponse>>,
@@ -56,7 +56,7 @@ struct Stream<Q, R> {
 }
 
 impl Session {
-    pub async fn new(server: Server) -> Session {
+    pub(super) async fn new(server: Server) -> Session {
         let client = server.client().await;
         Session {
             server,
@@ -70,7 +70,7 @@ impl Session {
 
     /// Runs one command and returns its answer. `COUNT times COMMAND` returns the last answer, `refused COMMAND` the
     /// first refusal.
-    pub async fn run(&mut self, line: &str) -> Vec<String> {
+    pub(super) async fn run(&mut self, line: &str) -> Vec<String> {
         if let Some((times, command)) = line.split_once(" times ")
             && let Ok(times) = times.parse::<usize>()
         {

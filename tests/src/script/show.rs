@@ -18,7 +18,7 @@ const PRINTED_BYTES_MAX: usize = 64;
 /// Most events of a batch that are shown. Of a larger batch only the number and the revisions are shown.
 const PRINTED_EVENTS_MAX: usize = 20;
 
-pub fn header(header: &Option<ResponseHeader>) -> String {
+pub(super) fn header(header: &Option<ResponseHeader>) -> String {
     match header {
         None => "no header".to_owned(),
         Some(h) => match [h.cluster_id, h.member_id, h.raft_term].map(|id| id != 0) {
@@ -29,7 +29,7 @@ pub fn header(header: &Option<ResponseHeader>) -> String {
     }
 }
 
-pub fn bytes(bytes: &[u8]) -> String {
+pub(super) fn bytes(bytes: &[u8]) -> String {
     let plain =
         !bytes.is_empty() && bytes.iter().all(|b| b.is_ascii_graphic() && !b"\"\\()=;*~@".contains(b));
     match (bytes.len() > PRINTED_BYTES_MAX, plain) {
@@ -39,7 +39,7 @@ pub fn bytes(bytes: &[u8]) -> String {
     }
 }
 
-pub fn pair(kv: &KeyValue) -> String {
+pub(super) fn pair(kv: &KeyValue) -> String {
     let KeyValue { key, create_revision, mod_revision, version, value, lease } = kv;
     let lease = if *lease == 0 { String::new() } else { format!(" lease {lease}") };
     format!(
@@ -53,24 +53,24 @@ fn pairs(kvs: &[KeyValue]) -> impl Iterator<Item = String> {
     kvs.iter().map(|kv| format!("  {}", pair(kv)))
 }
 
-pub fn range(r: &RangeResponse) -> Vec<String> {
+pub(super) fn range(r: &RangeResponse) -> Vec<String> {
     let more = if r.more { " more" } else { "" };
     let head = format!("{} count {}{more}", header(&r.header), r.count);
     std::iter::once(head).chain(pairs(&r.kvs)).collect()
 }
 
-pub fn put(r: &PutResponse) -> Vec<String> {
+pub(super) fn put(r: &PutResponse) -> Vec<String> {
     std::iter::once(header(&r.header))
         .chain(r.prev_kv.iter().map(|kv| format!("  was {}", pair(kv))))
         .collect()
 }
 
-pub fn delete(r: &DeleteRangeResponse) -> Vec<String> {
+pub(super) fn delete(r: &DeleteRangeResponse) -> Vec<String> {
     let head = format!("{} deleted {}", header(&r.header), r.deleted);
     std::iter::once(head).chain(pairs(&r.prev_kvs)).collect()
 }
 
-pub fn txn(r: &TxnResponse) -> Vec<String> {
+pub(super) fn txn(r: &TxnResponse) -> Vec<String> {
     let mut lines = vec![format!("{} {}", header(&r.header), if r.succeeded { "then" } else { "else" })];
     let answers: Vec<Vec<String>> = r.responses.iter().map(|op| response(&op.response)).collect();
     for run in answers.chunk_by(|a, b| a == b) {
@@ -96,7 +96,7 @@ fn response(response: &Option<response_op::Response>) -> Vec<String> {
     lines
 }
 
-pub fn watch(r: &WatchResponse) -> Vec<String> {
+pub(super) fn watch(r: &WatchResponse) -> Vec<String> {
     let mut head = format!("{} watch {}", header(&r.header), r.watch_id);
     for (is, word) in [(r.created, " created"), (r.canceled, " canceled"), (r.fragment, " fragment")] {
         if is {
@@ -133,6 +133,6 @@ fn event(e: &Event) -> String {
     format!("  {kind} {kv}{was}")
 }
 
-pub fn status(status: &Status) -> String {
+pub(super) fn status(status: &Status) -> String {
     format!("{:?}: {}", status.code(), status.message())
 }

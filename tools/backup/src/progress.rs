@@ -14,7 +14,7 @@ pub enum ProgressUnit {
 }
 
 /// Takes the units that are done since its last call. It is dropped when the work ends.
-pub type Ticker = Box<dyn FnMut(u64) + Send>;
+pub(crate) type Ticker = Box<dyn FnMut(u64) + Send>;
 
 /// Begins to show work by its name, its unit and its total. The total is 0 if it is unknown.
 pub type ProgressDisplay = fn(&'static str, ProgressUnit, u64) -> Ticker;
@@ -29,11 +29,11 @@ pub fn set_display(display: ProgressDisplay) {
 pub(crate) struct Progress(Option<Ticker>);
 
 impl Progress {
-    pub fn new(what: &'static str, unit: ProgressUnit, total: u64) -> Progress {
+    pub(crate) fn new(what: &'static str, unit: ProgressUnit, total: u64) -> Progress {
         Progress(DISPLAY.get().map(|display| display(what, unit, total)))
     }
 
-    pub fn tick(&mut self, units: u64) {
+    pub(crate) fn tick(&mut self, units: u64) {
         if let Some(ticker) = &mut self.0 {
             ticker(units);
         }

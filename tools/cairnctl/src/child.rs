@@ -26,7 +26,7 @@ type Variable = (&'static str, String);
 ///
 /// # Errors
 /// If it cannot be started.
-pub async fn run(
+pub(crate) async fn run(
     command: &[String],
     environment: impl IntoIterator<Item = Variable>,
 ) -> io::Result<ExitStatus> {
@@ -35,7 +35,7 @@ pub async fn run(
 }
 
 /// How a program has ended that may be stopped.
-pub enum ChildEnd {
+pub(crate) enum ChildEnd {
     Exited(ExitStatus),
     /// It was terminated with its descendants, apart from those that this user may not signal.
     Terminated {
@@ -44,7 +44,7 @@ pub enum ChildEnd {
 }
 
 /// Like [`run`], but terminates the program with its descendants if `stop` ends first.
-pub async fn run_until(
+pub(crate) async fn run_until(
     command: &[String],
     environment: impl IntoIterator<Item = Variable>,
     stop: impl Future<Output = ()>,
@@ -131,7 +131,7 @@ fn parent_of(pid: Pid) -> Option<Pid> {
 }
 
 /// Describes how a child process exited, in Go's words.
-pub fn describe(status: ExitStatus) -> String {
+pub(crate) fn describe(status: ExitStatus) -> String {
     let Some(number) = status.signal() else {
         return format!("exit status {}", status.code().unwrap_or(-1));
     };

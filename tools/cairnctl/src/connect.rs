@@ -7,11 +7,11 @@
 
 mod client;
 mod dialer;
-pub mod srv;
+pub(crate) mod srv;
 mod tls;
 
-pub use cairn_client::Endpoint;
-pub use client::Client;
+pub(crate) use cairn_client::Endpoint;
+pub(crate) use client::Client;
 
 use crate::{
     failure::{Failure, FailureCode, Outcome},
@@ -33,16 +33,16 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
 
 /// The lowest key that can exist.
-pub const FIRST_KEY: &[u8] = &[0];
+pub(crate) const FIRST_KEY: &[u8] = &[0];
 /// The idle timeout while a member reads its whole store, and how long a command retries while all members are down.
-pub const LONG_CALL_TIMEOUT: Duration = Duration::from_secs(600);
+pub(crate) const LONG_CALL_TIMEOUT: Duration = Duration::from_secs(600);
 /// Servers close a connection that pings more often. etcd's client has the same floor.
 const PING_INTERVAL_MIN: Duration = Duration::from_secs(10);
 const REQUEST_BYTES_DEFAULT: usize = 2 << 20;
 const METRICS_BYTES_MAX: usize = 64 << 20;
 
 /// The global flags that count for one cluster only, where a command talks to two.
-pub const ACCESS_FLAGS: [&str; 9] = [
+pub(crate) const ACCESS_FLAGS: [&str; 9] = [
     "discovery-srv",
     "user",
     "password",
@@ -58,7 +58,7 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// How to reach members: what the global flags say.
 #[derive(Clone)]
-pub struct Connector {
+pub(crate) struct Connector {
     pub endpoints: Vec<Endpoint>,
     dialer: Arc<TlsDialer>,
     options: ConnectionOptions,
@@ -69,7 +69,7 @@ pub struct Connector {
 impl Connector {
     /// # Errors
     /// If a certificate file cannot be used.
-    pub fn new(values: &FlagValues) -> Outcome<Connector> {
+    pub(crate) fn new(values: &FlagValues) -> Outcome<Connector> {
         let endpoints = Endpoint::list(values.text("endpoints"));
         let limits = limits(values)?;
         let dialer = Arc::new(dialer::from_flags(values, &endpoints)?);
@@ -83,7 +83,7 @@ impl Connector {
     }
 
     /// Logs in as `other` does, unless this one has its own user or token.
-    pub fn or_login_of(mut self, other: &Connector) -> Connector {
+    pub(crate) fn or_login_of(mut self, other: &Connector) -> Connector {
         if !self.has_login() {
             self.credentials = other.credentials.clone();
         }
@@ -92,7 +92,7 @@ impl Connector {
 
     /// Returns a connector for members that a command can do without. It leaves one that is silent for `timeout`: at
     /// the dial, at the handshake, or at a call. TLS needs up to three round trips, so the dial gets twice as long.
-    pub fn with_idle_timeout(&self, timeout: Duration) -> Connector {
+    pub(crate) fn with_idle_timeout(&self, timeout: Duration) -> Connector {
         let mut connector = self.clone();
         connector.options.dial_timeout = self.options.dial_timeout.min(2 * timeout);
         connector.options.handshake_timeout = timeout;
@@ -102,7 +102,7 @@ impl Connector {
     }
 
     /// Makes the next endpoint the first that [`Connector::connect_to_one`] tries.
-    pub fn rotate(&mut self) {
+    pub(crate) fn rotate(&mut self) {
         let by = self.endpoints.len().min(1);
         self.endpoints.rotate_left(by);
     }
@@ -111,7 +111,7 @@ impl Connector {
     ///
     /// # Errors
     /// If none answers now, the cluster refuses the user, or the endpoints belong to different clusters.
-    pub async fn connect(&self) -> Outcome<Client> {
+    pub(crate) async fn connect(&self) -> Outcome<Client> {
         let channel = self.open(self.endpoints.clone()).await?;
         if !stands_in() {
             channel.check_one_cluster().await.map_err(|status| Failure::arguments(status.message()))?;
@@ -123,13 +123,13 @@ impl Connector {
     ///
     /// # Errors
     /// If it does not answer in time, or refuses the user.
-    pub async fn connect_to(&self, endpoint: &Endpoint) -> Outcome<Client> {
+    pub(crate) async fn connect_to(&self, endpoint: &Endpoint) -> Outcome<Client> {
         Ok(Client { channel: self.open(vec![endpoint.clone()]).await?, limits: self.limits })
     }
 
     /// Like [`Connector::connect_to`], with the first endpoint that answers. It is for commands whose calls must all
     /// see the same member.
-    pub async fn connect_to_one(&self) -> Outcome<Client> {
+    pub(crate) async fn connect_to_one(&self) -> Outcome<Client> {
         let attempts: Vec<_> = self.endpoints.iter().map(|endpoint| self.connect_to(endpoint)).collect();
         race::first_ok(attempts).await.map_err(|failures| {
             // A member that refuses the user says more than one that is down.
@@ -139,7 +139,7 @@ impl Connector {
     }
 
     /// Fetches `/metrics` from the first endpoint that answers.
-    pub async fn metrics(&self) -> Result<String, BoxError> {
+    pub(crate) async fn metrics(&self) -> Result<String, BoxError> {
         // Figures from before and after a load must come from the same member, so no endpoint overtakes another.
         let mut page = Err("no endpoint is named".into());
         for endpoint in &self.endpoints {
@@ -162,7 +162,7 @@ impl Connector {
     }
 
     /// Sends one request over a connection of its own.
-    pub async fn send_http(
+    pub(crate) async fn send_http(
         &self,
         endpoint: &Endpoint,
         mut request: Request<Full<Bytes>>,
@@ -175,7 +175,7 @@ impl Connector {
     }
 
     /// Returns a token for requests over HTTP, unless the certificate names the user or authentication is off.
-    pub async fn token(&self) -> Outcome<Option<String>> {
+    pub(crate) async fn token(&self) -> Outcome<Option<String>> {
         let request = match self.credentials.clone() {
             Credentials::Password { user, password } => AuthenticateRequest { name: user, password },
             Credentials::AuthToken(token) => return Ok(Some(token)),
@@ -188,7 +188,7 @@ impl Connector {
         }
     }
 
-    pub fn has_login(&self) -> bool {
+    pub(crate) fn has_login(&self) -> bool {
         !matches!(self.credentials, Credentials::None)
     }
 

@@ -25,18 +25,18 @@ use std::{
 };
 
 /// The flags that a context may hold.
-pub const FLAGS: [&str; 7] =
+pub(crate) const FLAGS: [&str; 7] =
     ["endpoints", "user", "cacert", "cert", "key", "insecure-transport", "insecure-skip-tls-verify"];
 
 /// `cairn init` and `cairn join` begin the name of their context with this.
 const MACHINE_PREFIX: &str = "cairn-";
 
 /// Values by the names of their flags.
-pub type ContextValues = BTreeMap<String, String>;
+pub(crate) type ContextValues = BTreeMap<String, String>;
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct ContextFile {
+pub(crate) struct ContextFile {
     pub current: Option<String>,
     pub contexts: BTreeMap<String, ContextValues>,
 }
@@ -54,7 +54,7 @@ fn present_endpoints(context: &ContextValues) -> Option<Vec<String>> {
 }
 
 impl ContextFile {
-    pub fn load() -> Outcome<ContextFile> {
+    pub(crate) fn load() -> Outcome<ContextFile> {
         let Some(file) = file().filter(|file| file.exists()) else { return Ok(ContextFile::default()) };
         let read = fs::read(&file).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
         let mut all: ContextFile = read.map_err(|error| {
@@ -71,7 +71,7 @@ impl ContextFile {
     }
 
     /// Replaces the file in one step. Only its owner may read it, or enter a directory that is made for it.
-    pub fn store(&self) -> Outcome {
+    pub(crate) fn store(&self) -> Outcome {
         let file =
             std::path::absolute(file().ok_or_else(|| Failure::error("set HOME or CAIRNCTL_CONTEXTS"))?)?;
         let write = |dir: &Path| -> io::Result<()> {
@@ -82,13 +82,13 @@ impl ContextFile {
         write(file.parent().unwrap_or(&file)).map_err(|error| Failure::from(error).at(file.display()))
     }
 
-    pub fn get(&self, name: &str) -> Outcome<&ContextValues> {
+    pub(crate) fn get(&self, name: &str) -> Outcome<&ContextValues> {
         let unknown = || Failure::arguments(format!("there is no context {name:?}: see `cairnctl ctx list`"));
         self.contexts.get(name).ok_or_else(unknown)
     }
 
     /// Says why commands cannot use a context, after somebody has edited the file.
-    pub fn fault_of(&self, name: &str) -> Option<String> {
+    pub(crate) fn fault_of(&self, name: &str) -> Option<String> {
         let Some(context) = self.contexts.get(name) else {
             return (self.current.as_deref() == Some(name))
                 .then(|| format!("there is no context {name:?}, but it is current: see `cairnctl ctx use`"));
@@ -99,13 +99,16 @@ impl ContextFile {
 }
 
 /// Returns the context that `--context` names, if it names one.
-pub fn selected_context(values: &FlagValues) -> Outcome<Option<ContextValues>> {
+pub(crate) fn selected_context(values: &FlagValues) -> Outcome<Option<ContextValues>> {
     values.explicit("context").map(|name| ContextFile::load()?.get(&name).cloned()).transpose()
 }
 
 /// Returns the flags whose environment variables must not count beside `context`. `variable` gives the value of a
 /// flag's environment variable.
-pub fn overruled(context: &ContextValues, variable: impl Fn(&str) -> Option<String>) -> Vec<&'static str> {
+pub(crate) fn overruled(
+    context: &ContextValues,
+    variable: impl Fn(&str) -> Option<String>,
+) -> Vec<&'static str> {
     let differs = |flag: &str| variable(flag).is_some_and(|value| context.get(flag) != Some(&value));
     let mut flags = vec!["endpoints", "discovery-srv", "discovery-srv-name", "insecure-discovery"];
     // These variables describe another cluster, so their password and certificate are not for this one.
@@ -126,7 +129,7 @@ pub fn overruled(context: &ContextValues, variable: impl Fn(&str) -> Option<Stri
 }
 
 /// Fills the flags that were not given from the context that counts. In some commands `--to` names a cluster.
-pub fn apply(values: &mut FlagValues, command: &str) -> Outcome {
+pub(crate) fn apply(values: &mut FlagValues, command: &str) -> Outcome {
     let selected_context = values.explicit("context");
     // For these three commands, --to is a revision or a time.
     let names_target = values.is_set("to") && !matches!(command, "undo" | "backup" | "restore");

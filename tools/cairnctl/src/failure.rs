@@ -89,7 +89,7 @@ pub struct Failure {
     pub transient: bool,
 }
 
-pub type Outcome<T = ()> = Result<T, Failure>;
+pub(crate) type Outcome<T = ()> = Result<T, Failure>;
 
 impl Failure {
     pub fn new(code: FailureCode, text: impl Into<String>) -> Failure {
@@ -101,7 +101,7 @@ impl Failure {
     }
 
     /// A failure that may pass.
-    pub fn transient(text: impl Into<String>) -> Failure {
+    pub(crate) fn transient(text: impl Into<String>) -> Failure {
         Failure { transient: true, ..Failure::error(text) }
     }
 
@@ -118,7 +118,7 @@ impl Failure {
         Failure::deadline()
     }
 
-    pub fn with_code(self, code: FailureCode) -> Failure {
+    pub(crate) fn with_code(self, code: FailureCode) -> Failure {
         Failure { code, ..self }
     }
 
@@ -152,7 +152,7 @@ impl Failure {
         steps.into_iter().find(|(error, _)| self.is(*error)).map(|(_, step)| step)
     }
 
-    pub fn is_signal(&self) -> bool {
+    pub(crate) fn is_signal(&self) -> bool {
         matches!(self.code, FailureCode::Sigint | FailureCode::Sigterm)
     }
 

@@ -21,7 +21,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 /// What a flag takes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum FlagKind {
+pub(crate) enum FlagKind {
     /// Nothing, or `=true` and `=false`.
     Switch,
     Text,
@@ -41,7 +41,7 @@ enum Quantity {
 
 /// A row in a table of flags.
 #[derive(Clone, Copy, Debug)]
-pub struct FlagSpec {
+pub(crate) struct FlagSpec {
     pub name: &'static str,
     pub short: Option<char>,
     pub kind: FlagKind,
@@ -52,7 +52,7 @@ pub struct FlagSpec {
 }
 
 impl FlagSpec {
-    pub const fn new(
+    pub(crate) const fn new(
         name: &'static str,
         kind: FlagKind,
         default: &'static str,
@@ -62,35 +62,35 @@ impl FlagSpec {
     }
 
     /// Marks a flag that etcd's tools lack.
-    pub const fn own(self) -> FlagSpec {
+    pub(crate) const fn own(self) -> FlagSpec {
         FlagSpec { own: true, ..self }
     }
 
     /// Returns whether the binary has this flag under its current name.
-    pub fn is_offered(&self) -> bool {
+    pub(crate) fn is_offered(&self) -> bool {
         !(self.own && stands_in())
     }
 
-    pub fn variable(&self, prefix: &str) -> String {
+    pub(crate) fn variable(&self, prefix: &str) -> String {
         variable_name(prefix, self.name)
     }
 
-    pub const fn short(self, short: char) -> FlagSpec {
+    pub(crate) const fn short(self, short: char) -> FlagSpec {
         FlagSpec { short: Some(short), ..self }
     }
 
     /// Marks a number as bytes.
-    pub const fn in_bytes(self) -> FlagSpec {
+    pub(crate) const fn in_bytes(self) -> FlagSpec {
         FlagSpec { quantity: Quantity::Bytes, ..self }
     }
 
     /// Marks a number as seconds.
-    pub const fn in_seconds(self) -> FlagSpec {
+    pub(crate) const fn in_seconds(self) -> FlagSpec {
         FlagSpec { quantity: Quantity::Seconds, ..self }
     }
 
     /// Returns what the help shows for the value of a number.
-    pub fn number_placeholder(&self) -> &'static str {
+    pub(crate) fn number_placeholder(&self) -> &'static str {
         match self.offered_quantity() {
             Quantity::Other => "=N",
             Quantity::Bytes => "=SIZE",
@@ -142,29 +142,29 @@ impl FlagSpec {
 }
 
 /// Returns the name of the environment variable that stands for a flag.
-pub fn variable_name(prefix: &str, flag: &str) -> String {
+pub(crate) fn variable_name(prefix: &str, flag: &str) -> String {
     format!("{prefix}_{}", flag.to_uppercase().replace('-', "_"))
 }
 
 /// A switch that is off unless it is given.
-pub const fn switch(name: &'static str, help: &'static str) -> FlagSpec {
+pub(crate) const fn switch(name: &'static str, help: &'static str) -> FlagSpec {
     FlagSpec::new(name, FlagKind::Switch, "false", help)
 }
 
-pub const fn text(name: &'static str, default: &'static str, help: &'static str) -> FlagSpec {
+pub(crate) const fn text(name: &'static str, default: &'static str, help: &'static str) -> FlagSpec {
     FlagSpec::new(name, FlagKind::Text, default, help)
 }
 
-pub const fn number(name: &'static str, default: &'static str, help: &'static str) -> FlagSpec {
+pub(crate) const fn number(name: &'static str, default: &'static str, help: &'static str) -> FlagSpec {
     FlagSpec::new(name, FlagKind::Number, default, help)
 }
 
-pub const fn duration(name: &'static str, default: &'static str, help: &'static str) -> FlagSpec {
+pub(crate) const fn duration(name: &'static str, default: &'static str, help: &'static str) -> FlagSpec {
     FlagSpec::new(name, FlagKind::Duration, default, help)
 }
 
 /// Joins two tables that have `N` flags together.
-pub const fn joined<const N: usize>(first: &[FlagSpec], second: &[FlagSpec]) -> [FlagSpec; N] {
+pub(crate) const fn joined<const N: usize>(first: &[FlagSpec], second: &[FlagSpec]) -> [FlagSpec; N] {
     let mut all = [first[0]; N];
     let (head, tail) = all.split_at_mut(first.len());
     head.copy_from_slice(first);
@@ -174,7 +174,7 @@ pub const fn joined<const N: usize>(first: &[FlagSpec], second: &[FlagSpec]) -> 
 
 /// The flags that a command was given.
 #[derive(Clone, Default, Debug)]
-pub struct FlagValues {
+pub(crate) struct FlagValues {
     known: Vec<FlagSpec>,
     explicit: BTreeMap<&'static str, String>,
     /// Those of them that stood on the command line.
@@ -184,7 +184,7 @@ pub struct FlagValues {
 }
 
 impl FlagValues {
-    pub fn new(tables: &[&[FlagSpec]]) -> FlagValues {
+    pub(crate) fn new(tables: &[&[FlagSpec]]) -> FlagValues {
         FlagValues { known: tables.concat(), ..FlagValues::default() }
     }
 
@@ -192,7 +192,7 @@ impl FlagValues {
     ///
     /// # Errors
     /// In the words of etcd's tools.
-    pub fn take(&mut self, arguments: &[String]) -> Outcome<Vec<String>> {
+    pub(crate) fn take(&mut self, arguments: &[String]) -> Outcome<Vec<String>> {
         let mut rest = Vec::new();
         let mut arguments = arguments.iter();
         while let Some(argument) = arguments.next() {
@@ -284,7 +284,7 @@ impl FlagValues {
     ///
     /// # Errors
     /// If a flag is given both ways (GF-2).
-    pub fn take_variables(
+    pub(crate) fn take_variables(
         &mut self,
         prefix: &str,
         variables: impl Iterator<Item = (String, String)>,
@@ -308,34 +308,34 @@ impl FlagValues {
     }
 
     /// Gives the flag `name` the value of the flag `other`, or its default if `other` was not given.
-    pub fn replace(&mut self, name: &'static str, other: &str) {
+    pub(crate) fn replace(&mut self, name: &'static str, other: &str) {
         match self.explicit.get(other).cloned() {
             Some(value) => self.explicit.insert(name, value),
             None => self.explicit.remove(name),
         };
     }
 
-    pub fn overrule(&mut self, name: &'static str, value: String) {
+    pub(crate) fn overrule(&mut self, name: &'static str, value: String) {
         self.explicit.insert(name, value);
     }
 
     /// Gives a flag a value, unless it has been given one.
-    pub fn fall_back(&mut self, name: &'static str, value: &str) {
+    pub(crate) fn fall_back(&mut self, name: &'static str, value: &str) {
         self.explicit.entry(name).or_insert_with(|| value.to_owned());
     }
 
     /// The value of a flag that was given and is not empty.
-    pub fn explicit(&self, name: &str) -> Option<String> {
+    pub(crate) fn explicit(&self, name: &str) -> Option<String> {
         self.explicit.get(name).filter(|value| !value.is_empty()).cloned()
     }
 
     /// The value of a flag that stood on the command line, and came from no environment variable or context.
-    pub fn typed(&self, name: &str) -> Option<&str> {
+    pub(crate) fn typed(&self, name: &str) -> Option<&str> {
         self.typed.get(name).map(String::as_str)
     }
 
     /// Whether the flag was given, and not left at its default.
-    pub fn is_set(&self, name: &str) -> bool {
+    pub(crate) fn is_set(&self, name: &str) -> bool {
         self.explicit.contains_key(name)
     }
 
@@ -343,24 +343,24 @@ impl FlagValues {
         self.known.iter().find(|flag| flag.name == name).expect("the command has this flag")
     }
 
-    pub fn text(&self, name: &str) -> &str {
+    pub(crate) fn text(&self, name: &str) -> &str {
         self.explicit.get(name).map_or_else(|| self.flag(name).default, String::as_str)
     }
 
-    pub fn switch(&self, name: &str) -> bool {
+    pub(crate) fn switch(&self, name: &str) -> bool {
         parse_bool(self.text(name)).unwrap_or_default()
     }
 
-    pub fn number(&self, name: &str) -> i64 {
+    pub(crate) fn number(&self, name: &str) -> i64 {
         self.flag(name).parse_number(self.text(name)).unwrap_or_default()
     }
 
-    pub fn duration(&self, name: &str) -> Duration {
+    pub(crate) fn duration(&self, name: &str) -> Duration {
         let ns = parse_time_ns(self.text(name), time_units()).unwrap_or_default();
         Duration::from_nanos(ns.max(0).unsigned_abs())
     }
 
-    pub fn list(&self, name: &str) -> Vec<String> {
+    pub(crate) fn list(&self, name: &str) -> Vec<String> {
         parse_list(self.text(name))
     }
 }
@@ -370,7 +370,7 @@ fn time_units() -> TimeUnits {
 }
 
 /// Reads a time such as `7d` where etcd's tools take only a number of seconds. Under their names it reads nothing.
-pub fn parse_time_as_seconds(text: &str) -> Option<i64> {
+pub(crate) fn parse_time_as_seconds(text: &str) -> Option<i64> {
     if stands_in() {
         return None;
     }

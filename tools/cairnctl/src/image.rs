@@ -7,8 +7,8 @@
 
 mod part;
 
-pub use cairn_engine_tool::new_file::parent_of as dir_of;
-pub use part::{PartialFile, guarded};
+pub(crate) use cairn_engine_tool::new_file::parent_of as dir_of;
+pub(crate) use part::{PartialFile, guarded};
 
 use crate::{
     connect::{Client, LONG_CALL_TIMEOUT},
@@ -42,7 +42,7 @@ fn failed(what: &str, error: &dyn std::error::Error) -> Failure {
 }
 
 /// Writes a member's snapshot to a file, and compares it with its checksum. Returns the version that the member names.
-pub async fn fetch(client: &Client, mut file: &File) -> Outcome<String> {
+pub(crate) async fn fetch(client: &Client, mut file: &File) -> Outcome<String> {
     // The member reads its whole store once before the first message.
     let begin = async {
         let mut stream = client.maintenance().snapshot(pb::SnapshotRequest {}).await?.into_inner();
@@ -70,7 +70,7 @@ pub async fn fetch(client: &Client, mut file: &File) -> Outcome<String> {
 }
 
 /// Writes a snapshot again for an older etcd, with a new checksum.
-pub fn convert(from: &File, version: Version, to: &File) -> Outcome {
+pub(crate) fn convert(from: &File, version: Version, to: &File) -> Outcome {
     let mut out = BufWriter::new(to);
     cairn_etcd::convert(from, version, &mut out).map_err(|error| Failure::error(error.to_string()))?;
     out.flush()?;
@@ -78,7 +78,7 @@ pub fn convert(from: &File, version: Version, to: &File) -> Outcome {
 }
 
 /// Turns a database into a snapshot.
-pub fn append_checksum(mut file: &File) -> Outcome {
+pub(crate) fn append_checksum(mut file: &File) -> Outcome {
     let mut hash = Sha256::new();
     file.rewind()?;
     io::copy(&mut file, &mut hash)?;
@@ -86,7 +86,7 @@ pub fn append_checksum(mut file: &File) -> Outcome {
 }
 
 /// Compares a snapshot with the checksum at its end, and refuses it in the words of `etcdutl`.
-pub fn check_sum(path: &Path) -> Outcome {
+pub(crate) fn check_sum(path: &Path) -> Outcome {
     const SECTOR_BYTES: u64 = 512;
     let mut file = File::open(path)?;
     let mut hash = Sha256::new();
@@ -107,7 +107,7 @@ pub fn check_sum(path: &Path) -> Outcome {
 
 /// What `snapshot status` reports (EX-3).
 #[derive(Default)]
-pub struct SnapshotStatus {
+pub(crate) struct SnapshotStatus {
     pub hash: u32,
     pub revision: i64,
     pub keys: usize,
@@ -115,7 +115,7 @@ pub struct SnapshotStatus {
     pub version: String,
 }
 
-pub fn inspect(path: &Path) -> Outcome<SnapshotStatus> {
+pub(crate) fn inspect(path: &Path) -> Outcome<SnapshotStatus> {
     let wrong = |error: &dyn std::error::Error| {
         Failure::new(FailureCode::Error, format!("{}: {error}", path.display()))
     };

@@ -12,7 +12,7 @@ use cairn_cli::signals::StopSignals;
 ///
 /// # Errors
 /// Those of `work`, and the signal.
-pub async fn until_signal<T>(work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
+pub(crate) async fn until_signal<T>(work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
     let mut signals = StopSignals::catch()?;
     tokio::select! {
         outcome = work => outcome,

@@ -19,21 +19,21 @@ const HTML_CHARACTERS: [char; 5] = ['<', '>', '&', '\u{2028}', '\u{2029}'];
 
 /// An object that keeps its fields in the order in which they are added.
 #[derive(Default)]
-pub struct Object(Vec<(String, EncodedJson)>);
+pub(crate) struct Object(Vec<(String, EncodedJson)>);
 
 impl Object {
-    pub fn new() -> Object {
+    pub(crate) fn new() -> Object {
         Object::default()
     }
 
     /// Wrap bytes in [`Base64`]. A value that serializes as bytes would count as JSON, and go out unchanged.
-    pub fn field(mut self, name: &str, value: impl Serialize) -> Object {
+    pub(crate) fn field(mut self, name: &str, value: impl Serialize) -> Object {
         self.0.push((name.to_owned(), EncodedJson::new(&value)));
         self
     }
 
     /// Adds a field unless its value is zero, false, empty or `None`.
-    pub fn optional(self, name: &str, value: impl Serialize) -> Object {
+    pub(crate) fn optional(self, name: &str, value: impl Serialize) -> Object {
         let mut object = self.field(name, value);
         object.0.pop_if(|(_, value)| EMPTY_VALUES.contains(&value.0.as_str()));
         object
@@ -53,7 +53,7 @@ impl Display for Object {
 }
 
 /// An array of the items of an iterator. Only one item exists at a time.
-pub struct Array<I>(pub I);
+pub(crate) struct Array<I>(pub I);
 
 impl<I: Iterator<Item: Serialize> + Clone> Serialize for Array<I> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -62,11 +62,11 @@ impl<I: Iterator<Item: Serialize> + Clone> Serialize for Array<I> {
 }
 
 /// Returns `None` for no items: Go writes a slice to which nothing was added as `null`.
-pub fn array_or_null<I: ExactSizeIterator>(items: I) -> Option<Array<I>> {
+pub(crate) fn array_or_null<I: ExactSizeIterator>(items: I) -> Option<Array<I>> {
     (items.len() > 0).then_some(Array(items))
 }
 
-pub struct Base64<'a>(pub &'a [u8]);
+pub(crate) struct Base64<'a>(pub &'a [u8]);
 
 impl Serialize for Base64<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -74,7 +74,7 @@ impl Serialize for Base64<'_> {
     }
 }
 
-pub fn to_string(value: &impl Serialize) -> String {
+pub(crate) fn to_string(value: &impl Serialize) -> String {
     let escape = |json: String, character: char| match json.contains(character) {
         true => json.replace(character, &format!("\\u{:04x}", u32::from(character))),
         false => json,

@@ -11,7 +11,7 @@ use crate::{
 };
 
 #[track_caller]
-pub fn line(level: &str, message: &str, fields: &[(&str, &str)]) {
+pub(crate) fn line(level: &str, message: &str, fields: &[(&str, &str)]) {
     let time = timestamp();
     let location = std::panic::Location::caller();
     let caller = format!("{}:{}", location.file().rsplit("src/").next().unwrap_or_default(), location.line());

@@ -18,15 +18,15 @@ use cairn_backup::{
 use cairn_insight::{TimeMark, TimesRequest, TimesResponse, times::revision_at};
 use tonic::{Code, Response};
 
-pub const AT: FlagSpec =
+pub(crate) const AT: FlagSpec =
     text("at", "", "Use the revision at this time: \"10 min ago\", 14:30 or \"2026-01-31 14:30:05\"").own();
 
-pub fn parse(text: &str) -> Outcome<Moment> {
+pub(crate) fn parse(text: &str) -> Outcome<Moment> {
     text.parse().map_err(|reason| Failure::arguments(format!("{} {reason}", quoted(text.as_bytes()))))
 }
 
 /// Returns the moment of a flag, if the flag was given.
-pub fn of_flag(values: &FlagValues, name: &str) -> Outcome<Option<Moment>> {
+pub(crate) fn of_flag(values: &FlagValues, name: &str) -> Outcome<Option<Moment>> {
     if !values.is_set(name) {
         return Ok(None);
     }
@@ -34,7 +34,7 @@ pub fn of_flag(values: &FlagValues, name: &str) -> Outcome<Option<Moment>> {
 }
 
 /// Returns the revision of a moment. For a time, says on standard error which revision and zone that is.
-pub async fn revision_of(moment: Moment, client: &Client) -> Outcome<i64> {
+pub(crate) async fn revision_of(moment: Moment, client: &Client) -> Outcome<i64> {
     if let Moment::Revision(revision) = moment {
         return Ok(revision);
     }
@@ -57,7 +57,7 @@ pub async fn revision_of(moment: Moment, client: &Client) -> Outcome<i64> {
 }
 
 /// Returns `None` from a server that keeps no times.
-pub async fn leader_time_ms(client: &Client) -> Outcome<Option<i64>> {
+pub(crate) async fn leader_time_ms(client: &Client) -> Outcome<Option<i64>> {
     let response = times(client, TimesRequest { needs_leader_time: true, ..Default::default() }).await?;
     Ok(response.map(|response| response.time_ms))
 }
@@ -66,7 +66,7 @@ pub async fn leader_time_ms(client: &Client) -> Outcome<Option<i64>> {
 ///
 /// # Errors
 /// Also if it has `--rev` too.
-pub async fn revision_at_flag(values: &FlagValues, client: &Client) -> Outcome<Option<i64>> {
+pub(crate) async fn revision_at_flag(values: &FlagValues, client: &Client) -> Outcome<Option<i64>> {
     match of_flag(values, AT.name)? {
         Some(_) if values.is_set("rev") => {
             Err(Failure::arguments("`--at` and `--rev` cannot be set at the same time, choose one"))
@@ -88,7 +88,7 @@ async fn times(client: &Client, request: TimesRequest) -> Outcome<Option<TimesRe
 }
 
 /// Returns the marks for the revisions from `first` to `last`, or `None` from a server that keeps no times.
-pub async fn marks_between(client: &Client, first: i64, last: i64) -> Outcome<Option<Vec<TimeMark>>> {
+pub(crate) async fn marks_between(client: &Client, first: i64, last: i64) -> Outcome<Option<Vec<TimeMark>>> {
     let mut marks: Vec<TimeMark> = Vec::new();
     loop {
         let known = marks.last().map(|mark| mark.revision);
@@ -106,7 +106,7 @@ pub async fn marks_between(client: &Client, first: i64, last: i64) -> Outcome<Op
 }
 
 /// Returns the history that a cluster has now.
-pub async fn cluster_history(client: &Client) -> Outcome<ClusterHistory> {
+pub(crate) async fn cluster_history(client: &Client) -> Outcome<ClusterHistory> {
     match times(client, TimesRequest::default()).await? {
         Some(TimesResponse { cluster_id, history_id: Some(id), .. }) => {
             Ok(ClusterHistory { cluster_id, history_id: Some(id) })

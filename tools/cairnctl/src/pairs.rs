@@ -15,7 +15,7 @@ const PAGE_BYTES: usize = 4 << 20;
 const PAGE_PAIRS_MIN: i64 = 16;
 const PAGE_PAIRS_MAX: i64 = 16_384;
 
-pub struct PairPager {
+pub(crate) struct PairPager {
     client: Client,
     /// The request for the next page, or `None` after the last.
     request: Option<RangeRequest>,
@@ -23,28 +23,31 @@ pub struct PairPager {
 }
 
 /// Returns the request for all pairs at a revision.
-pub fn everything(revision: i64) -> RangeRequest {
+pub(crate) fn everything(revision: i64) -> RangeRequest {
     RangeRequest { key: vec![0].into(), range_end: vec![0].into(), revision, ..Default::default() }
 }
 
 impl PairPager {
-    pub fn new(client: &Client, request: RangeRequest) -> PairPager {
+    pub(crate) fn new(client: &Client, request: RangeRequest) -> PairPager {
         let request = Some(RangeRequest { limit: PAGE_PAIRS_MIN, ..request });
         PairPager { client: client.with_long_timeout(), request, page: VecDeque::new() }
     }
 
     /// Walks pairs that are in memory, in the order of their keys.
-    pub fn of_pairs(client: &Client, pairs: impl IntoIterator<Item = KeyValue>) -> PairPager {
+    pub(crate) fn of_pairs(client: &Client, pairs: impl IntoIterator<Item = KeyValue>) -> PairPager {
         PairPager { client: client.clone(), request: None, page: pairs.into_iter().collect() }
     }
 
-    pub async fn next(&mut self) -> Outcome<Option<KeyValue>> {
+    pub(crate) async fn next(&mut self) -> Outcome<Option<KeyValue>> {
         self.fill().await?;
         Ok(self.page.pop_front())
     }
 
     /// Walks on to the next key that differs between two walks. Returns its pair in each.
-    pub async fn next_difference(&mut self, other: &mut PairPager) -> Outcome<Option<[Option<KeyValue>; 2]>> {
+    pub(crate) async fn next_difference(
+        &mut self,
+        other: &mut PairPager,
+    ) -> Outcome<Option<[Option<KeyValue>; 2]>> {
         loop {
             tokio::try_join!(self.fill(), other.fill())?;
             let order = match (self.page.front(), other.page.front()) {

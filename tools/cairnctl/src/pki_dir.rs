@@ -9,16 +9,16 @@ use cairn_host::security::pki::PkiDir;
 use cairn_insight::MembersFile;
 use std::path::Path;
 
-pub fn beside(cacert: &str) -> PkiDir {
+pub(crate) fn beside(cacert: &str) -> PkiDir {
     PkiDir(Path::new(cacert).with_file_name(""))
 }
 
-pub fn from_flags(values: &FlagValues) -> Option<PkiDir> {
+pub(crate) fn from_flags(values: &FlagValues) -> Option<PkiDir> {
     values.explicit("cacert").map(|cacert| beside(&cacert))
 }
 
 /// Returns the current endpoints of the cluster, if all of `known` are or were those of its members.
-pub fn current_endpoints(pki: &PkiDir, known: &[String]) -> Option<Vec<String>> {
+pub(crate) fn current_endpoints(pki: &PkiDir, known: &[String]) -> Option<Vec<String>> {
     let members: MembersFile = pki.read_json(MembersFile::NAME).ok()?;
     members.successors_of(known).map(<[String]>::to_vec)
 }

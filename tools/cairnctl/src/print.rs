@@ -21,22 +21,22 @@ use std::{
 use yaml_rust2::{YamlEmitter, YamlLoader};
 
 /// The width that output for a terminal must fit.
-pub const COLUMNS: usize = 80;
+pub(crate) const COLUMNS: usize = 80;
 
 /// Whether standard output shows each line of JSON as a document of YAML. Commands make only the JSON.
 static YAML: AtomicBool = AtomicBool::new(false);
 
 /// Returns the format that `--output` or `--write-out` names.
-pub fn format_name(values: &FlagValues) -> &str {
+pub(crate) fn format_name(values: &FlagValues) -> &str {
     values.text(if values.is_set("output") { "output" } else { "write-out" })
 }
 
 /// Returns whether `cairnctl` writes to a terminal, and the user has named no format.
-pub fn is_for_a_person(values: &FlagValues) -> bool {
+pub(crate) fn is_for_a_person(values: &FlagValues) -> bool {
     !stands_in() && !values.is_set("write-out") && !values.is_set("output") && io::stdout().is_terminal()
 }
 
-pub fn show_json_as_yaml() {
+pub(crate) fn show_json_as_yaml() {
     YAML.store(true, Ordering::Relaxed);
 }
 
@@ -49,7 +49,7 @@ fn yaml(json: &str) -> Option<String> {
 }
 
 #[derive(Clone, Copy)]
-pub enum Colour {
+pub(crate) enum Colour {
     Red = 31,
     Green = 32,
     Yellow = 33,
@@ -57,17 +57,17 @@ pub enum Colour {
 }
 
 /// Returns whether standard output is a terminal, and NO_COLOR is not set.
-pub fn has_colour() -> bool {
+pub(crate) fn has_colour() -> bool {
     io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
 }
 
 /// Colours a text if [`has_colour`].
-pub fn paint(colour: Colour, text: &str) -> String {
+pub(crate) fn paint(colour: Colour, text: &str) -> String {
     if has_colour() { format!("\x1b[{}m{text}\x1b[0m", colour as u8) } else { text.to_owned() }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum OutputFormat {
+pub(crate) enum OutputFormat {
     Simple,
     Fields,
     Json,
@@ -77,7 +77,7 @@ pub enum OutputFormat {
 
 /// The format that the user has chosen.
 #[derive(Clone, Copy, Debug)]
-pub struct Printer {
+pub(crate) struct Printer {
     pub format: OutputFormat,
     /// `--hex`.
     pub hex: bool,
@@ -86,7 +86,7 @@ pub struct Printer {
 impl Printer {
     /// # Errors
     /// GF-3.
-    pub fn new(values: &FlagValues) -> Outcome<Printer> {
+    pub(crate) fn new(values: &FlagValues) -> Outcome<Printer> {
         let format = match format_name(values) {
             "simple" => OutputFormat::Simple,
             "fields" => OutputFormat::Fields,
@@ -100,17 +100,17 @@ impl Printer {
     }
 
     /// Chooses a table on a terminal, unless the user has named a format.
-    pub fn preferring_table(self, values: &FlagValues) -> Printer {
+    pub(crate) fn preferring_table(self, values: &FlagValues) -> Printer {
         if is_for_a_person(values) { Printer { format: OutputFormat::Table, ..self } } else { self }
     }
 
     /// A key or a value in one line, without characters that a terminal obeys.
-    pub fn display(&self, bytes: &[u8]) -> String {
+    pub(crate) fn display(&self, bytes: &[u8]) -> String {
         if self.hex { String::from_utf8_lossy(&hex_escaped(bytes)).into_owned() } else { quoted(bytes) }
     }
 
     /// The refusal of a format that this answer does not have (OF-6).
-    pub fn unsupported(&self) -> Failure {
+    pub(crate) fn unsupported(&self) -> Failure {
         let name = match self.format {
             OutputFormat::Simple => "simple",
             OutputFormat::Fields => "fields",
@@ -122,12 +122,12 @@ impl Printer {
     }
 
     /// A key or a value for people.
-    pub fn bytes(&self, bytes: &[u8]) -> Vec<u8> {
+    pub(crate) fn bytes(&self, bytes: &[u8]) -> Vec<u8> {
         if self.hex { hex_escaped(bytes) } else { bytes.to_vec() }
     }
 
     /// Key and value, a line each.
-    pub fn pair(&self, kv: &KeyValue, out: &mut Vec<u8>) {
+    pub(crate) fn pair(&self, kv: &KeyValue, out: &mut Vec<u8>) {
         for part in [&kv.key, &kv.value] {
             out.extend_from_slice(&self.bytes(part));
             out.push(b'\n');
@@ -135,12 +135,12 @@ impl Printer {
     }
 
     /// The id of a lease in fields.
-    pub fn lease(&self, id: i64) -> String {
+    pub(crate) fn lease(&self, id: i64) -> String {
         if self.hex { format!("{id:016x}") } else { id.to_string() }
     }
 
     /// An id of a member or a cluster in fields.
-    pub fn id(&self, id: u64) -> String {
+    pub(crate) fn id(&self, id: u64) -> String {
         if self.hex { format!("{id:x}") } else { id.to_string() }
     }
 }
@@ -149,7 +149,7 @@ impl Printer {
 ///
 /// # Errors
 /// If it cannot be written.
-pub fn write(bytes: &[u8]) -> Outcome {
+pub(crate) fn write(bytes: &[u8]) -> Outcome {
     let mut out = io::stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => std::process::exit(0),
@@ -161,7 +161,7 @@ pub fn write(bytes: &[u8]) -> Outcome {
 ///
 /// # Errors
 /// Also if the reader has gone.
-pub fn write_or_fail(bytes: &[u8]) -> Outcome {
+pub(crate) fn write_or_fail(bytes: &[u8]) -> Outcome {
     let mut out = io::stdout().lock();
     out.write_all(bytes)
         .and_then(|()| out.flush())
@@ -170,24 +170,24 @@ pub fn write_or_fail(bytes: &[u8]) -> Outcome {
 
 /// # Errors
 /// If it cannot be written.
-pub fn line(text: impl Display) -> Outcome {
+pub(crate) fn line(text: impl Display) -> Outcome {
     write(formatted_line(&text.to_string()).as_bytes())
 }
 
 /// Returns a line with its end, as YAML if the user has asked for that.
-pub fn formatted_line(text: &str) -> String {
+pub(crate) fn formatted_line(text: &str) -> String {
     let yaml = if YAML.load(Ordering::Relaxed) { yaml(text) } else { None };
     format!("{}\n", yaml.as_deref().unwrap_or(text))
 }
 
 /// # Errors
 /// If it cannot be written.
-pub fn protobuf(message: &impl Message) -> Outcome {
+pub(crate) fn protobuf(message: &impl Message) -> Outcome {
     write(&message.encode_to_vec())
 }
 
 /// The object of a header. Some responses add their own fields to it.
-pub fn header(header: Option<&ResponseHeader>) -> Object {
+pub(crate) fn header(header: Option<&ResponseHeader>) -> Object {
     let Some(header) = header else { return Object::new() };
     Object::new()
         .optional("cluster_id", header.cluster_id)
@@ -197,11 +197,11 @@ pub fn header(header: Option<&ResponseHeader>) -> Object {
 }
 
 /// An object that begins with its header.
-pub fn with_header(head: Option<&ResponseHeader>) -> Object {
+pub(crate) fn with_header(head: Option<&ResponseHeader>) -> Object {
     Object::new().optional("header", head.map(|_| header(head)))
 }
 
-pub fn pair(kv: &KeyValue) -> Object {
+pub(crate) fn pair(kv: &KeyValue) -> Object {
     Object::new()
         .optional("key", Base64(&kv.key))
         .optional("create_revision", kv.create_revision)
@@ -213,14 +213,14 @@ pub fn pair(kv: &KeyValue) -> Object {
 
 /// Lines `"Name" : value`.
 #[derive(Default)]
-pub struct FieldLines(pub String);
+pub(crate) struct FieldLines(pub String);
 
 impl FieldLines {
-    pub fn add(&mut self, name: &str, value: impl Display) {
+    pub(crate) fn add(&mut self, name: &str, value: impl Display) {
         self.0.push_str(&format!("\"{name}\" : {value}\n"));
     }
 
-    pub fn header(&mut self, printer: &Printer, header: Option<&ResponseHeader>) {
+    pub(crate) fn header(&mut self, printer: &Printer, header: Option<&ResponseHeader>) {
         let header = header.copied().unwrap_or_default();
         self.add("ClusterID", printer.id(header.cluster_id));
         self.add("MemberID", printer.id(header.member_id));
@@ -230,7 +230,7 @@ impl FieldLines {
         self.add("RaftTerm", header.raft_term);
     }
 
-    pub fn pair(&mut self, printer: &Printer, prefix: &str, kv: &KeyValue) {
+    pub(crate) fn pair(&mut self, printer: &Printer, prefix: &str, kv: &KeyValue) {
         self.add(&format!("{prefix}Key"), quoted(&kv.key));
         self.add(&format!("{prefix}CreateRevision"), kv.create_revision);
         self.add(&format!("{prefix}ModRevision"), kv.mod_revision);
@@ -241,7 +241,7 @@ impl FieldLines {
 
     /// # Errors
     /// If it cannot be written.
-    pub fn print(self) -> Outcome {
+    pub(crate) fn print(self) -> Outcome {
         write(self.0.as_bytes())
     }
 }

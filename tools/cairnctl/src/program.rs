@@ -8,14 +8,14 @@
 use std::{path::Path, sync::LazyLock};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ProgramName {
+pub(crate) enum ProgramName {
     Cairnctl,
     Etcdctl,
     Etcdutl,
 }
 
 impl ProgramName {
-    pub fn called() -> ProgramName {
+    pub(crate) fn called() -> ProgramName {
         static CALLED: LazyLock<ProgramName> = LazyLock::new(|| {
             let path = std::env::args_os().next().unwrap_or_default();
             let named = |program: &ProgramName| Path::new(&path).ends_with(program.name());
@@ -27,7 +27,7 @@ impl ProgramName {
         *CALLED
     }
 
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             ProgramName::Cairnctl => "cairnctl",
             ProgramName::Etcdctl => "etcdctl",
@@ -37,6 +37,6 @@ impl ProgramName {
 }
 
 /// Returns whether the binary stands in for one of etcd's.
-pub fn stands_in() -> bool {
+pub(crate) fn stands_in() -> bool {
     ProgramName::called() != ProgramName::Cairnctl
 }

@@ -8,7 +8,7 @@ use std::io::{self, IsTerminal as _};
 ///
 /// # Errors
 /// If there is no terminal.
-pub fn password(question: &str) -> Outcome<String> {
+pub(crate) fn password(question: &str) -> Outcome<String> {
     rpassword::prompt_password(question).map_err(|error| {
         let text = format!("a password is needed, and there is no terminal to ask at: {error}");
         Failure::new(FailureCode::Error, text)
@@ -19,7 +19,7 @@ pub fn password(question: &str) -> Outcome<String> {
 ///
 /// # Errors
 /// If the answer cannot be read.
-pub fn confirm(question: &str) -> Outcome<Option<bool>> {
+pub(crate) fn confirm(question: &str) -> Outcome<Option<bool>> {
     if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
         return Ok(None);
     }

@@ -9,7 +9,7 @@ use std::os::unix::ffi::OsStrExt as _;
 
 const BYTE_ZERO: u32 = 0x10_ff00;
 
-pub fn text(bytes: &[u8]) -> String {
+pub(crate) fn text(bytes: &[u8]) -> String {
     let escape = |byte: u8| char::from_u32(BYTE_ZERO + u32::from(byte)).expect("a code point");
     let mut text = String::new();
     for chunk in bytes.utf8_chunks() {
@@ -25,7 +25,7 @@ pub fn text(bytes: &[u8]) -> String {
     text
 }
 
-pub fn bytes(text: &str) -> Vec<u8> {
+pub(crate) fn bytes(text: &str) -> Vec<u8> {
     let mut bytes = Vec::new();
     for c in text.chars() {
         match u32::from(c).checked_sub(BYTE_ZERO) {
@@ -37,18 +37,18 @@ pub fn bytes(text: &str) -> Vec<u8> {
 }
 
 /// Returns an argument as bash and zsh read it again, without a character that a terminal obeys.
-pub fn shell_word(argument: &str) -> String {
+pub(crate) fn shell_word(argument: &str) -> String {
     if !argument.contains(|c| cairn_common::syntax::is_hidden(c) || u32::from(c) >= BYTE_ZERO) {
         return cairn_engine_tool::tasks::shell_word(argument);
     }
     format!("$'{}'", bytes(argument).escape_ascii())
 }
 
-pub fn arguments() -> Vec<String> {
+pub(crate) fn arguments() -> Vec<String> {
     std::env::args_os().skip(1).map(|word| text(word.as_bytes())).collect()
 }
 
-pub fn variables() -> impl Iterator<Item = (String, String)> {
+pub(crate) fn variables() -> impl Iterator<Item = (String, String)> {
     std::env::vars_os().map(|(name, value)| (text(name.as_bytes()), text(value.as_bytes())))
 }
 

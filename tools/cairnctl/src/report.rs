@@ -18,12 +18,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-pub const JSON: FlagSpec = switch("json", "Print JSON, like --write-out=json");
+pub(crate) const JSON: FlagSpec = switch("json", "Print JSON, like --write-out=json");
 
 /// How often a status is printed where it cannot replace the one before.
 const STATUS_EVERY: Duration = Duration::from_secs(5);
 
-pub struct EventReporter {
+pub(crate) struct EventReporter {
     pub json: bool,
     /// When the last status was printed, if no event came after it.
     status_at: Cell<Option<Instant>>,
@@ -32,7 +32,7 @@ pub struct EventReporter {
 impl EventReporter {
     /// # Errors
     /// If the format is neither simple nor JSON.
-    pub fn new(values: &FlagValues) -> Outcome<EventReporter> {
+    pub(crate) fn new(values: &FlagValues) -> Outcome<EventReporter> {
         let printer = Printer::new(values)?;
         if !matches!(printer.format, OutputFormat::Simple | OutputFormat::Json) {
             return Err(printer.unsupported());
@@ -44,7 +44,7 @@ impl EventReporter {
     }
 
     /// Prints an event. Its JSON has the `fields`, the `name` and the sentence.
-    pub fn event(&self, name: &str, fields: Object, sentence: &str) -> Outcome {
+    pub(crate) fn event(&self, name: &str, fields: Object, sentence: &str) -> Outcome {
         self.erase()?;
         let json =
             self.json.then(|| fields.optional("event", name).optional("message", sentence).to_string());
@@ -52,7 +52,7 @@ impl EventReporter {
     }
 
     /// Prints a state that the next line outdates.
-    pub fn status(&self, name: &str, fields: Object, sentence: &str) -> Outcome {
+    pub(crate) fn status(&self, name: &str, fields: Object, sentence: &str) -> Outcome {
         if self.redraws() {
             return self.redraw(sentence);
         }
@@ -64,7 +64,7 @@ impl EventReporter {
     }
 
     /// Shows a state on a terminal, and nowhere else.
-    pub fn redraw(&self, sentence: &str) -> Outcome {
+    pub(crate) fn redraw(&self, sentence: &str) -> Outcome {
         if self.redraws() {
             // A line that wraps cannot be replaced.
             let line = shortened(&sentence.replace('\n', " "), COLUMNS - 1);

@@ -30,7 +30,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 const WINDOW_GROWTH: i64 = 16;
 
 /// Returns whether `revision` is below the compact revision. The user must be allowed to read `key`.
-pub async fn is_compacted(client: &Client, key: &[u8], revision: i64) -> Outcome<bool> {
+pub(crate) async fn is_compacted(client: &Client, key: &[u8], revision: i64) -> Outcome<bool> {
     match client.read_at(key, revision).await {
         Err(failure) if failure.is(errors::COMPACTED) => Ok(true),
         read => read.map(|_| false),
@@ -39,7 +39,7 @@ pub async fn is_compacted(client: &Client, key: &[u8], revision: i64) -> Outcome
 
 /// Returns the compact revision if it is above `low` and not above `high`. Finds it by bisection, because only
 /// `HashKV` names it, and that reads the whole store.
-pub async fn compaction_between(
+pub(crate) async fn compaction_between(
     client: &Client,
     key: &[u8],
     mut low: i64,
@@ -56,7 +56,7 @@ pub async fn compaction_between(
 }
 
 /// Returns whether authentication is on, and its revision. etcd 3.4 does not report this.
-pub async fn auth_state(client: &Client) -> Outcome<Option<(bool, u64)>> {
+pub(crate) async fn auth_state(client: &Client) -> Outcome<Option<(bool, u64)>> {
     let response = async {
         match client.auth().auth_status(pb::AuthStatusRequest {}).await {
             Err(status) if status.code() == tonic::Code::Unimplemented => Ok(tonic::Response::new(None)),
@@ -66,19 +66,22 @@ pub async fn auth_state(client: &Client) -> Outcome<Option<(bool, u64)>> {
     client.soon(response).await
 }
 
-pub async fn has_users_or_roles(client: &Client) -> Outcome<bool> {
+pub(crate) async fn has_users_or_roles(client: &Client) -> Outcome<bool> {
     let users = client.soon(client.auth().user_list(pb::AuthUserListRequest {})).await?.users;
     let roles = client.soon(client.auth().role_list(pb::AuthRoleListRequest {})).await?.roles;
     Ok(!users.is_empty() || !roles.is_empty())
 }
 
-pub async fn lease_ids(client: &Client) -> Outcome<BTreeSet<i64>> {
+pub(crate) async fn lease_ids(client: &Client) -> Outcome<BTreeSet<i64>> {
     let response = client.soon(client.lease().lease_leases(pb::LeaseLeasesRequest {})).await?;
     Ok(response.leases.iter().map(|lease| lease.id).collect())
 }
 
 /// Returns the granted TTLs of those leases that still exist.
-pub async fn lease_ttls(client: &Client, ids: impl IntoIterator<Item = i64>) -> Outcome<BTreeMap<i64, i64>> {
+pub(crate) async fn lease_ttls(
+    client: &Client,
+    ids: impl IntoIterator<Item = i64>,
+) -> Outcome<BTreeMap<i64, i64>> {
     let query = async |id| {
         client.soon(client.lease().lease_time_to_live(pb::LeaseTimeToLiveRequest { id, keys: false })).await
     };
@@ -92,7 +95,7 @@ pub async fn lease_ttls(client: &Client, ids: impl IntoIterator<Item = i64>) -> 
     Ok(ttls)
 }
 
-pub async fn hash(client: &Client, revision: i64) -> Outcome<pb::HashKvResponse> {
+pub(crate) async fn hash(client: &Client, revision: i64) -> Outcome<pb::HashKvResponse> {
     client
         .with_long_timeout()
         .after_whole_store(client.maintenance().hash_kv(pb::HashKvRequest { revision }))
@@ -100,7 +103,7 @@ pub async fn hash(client: &Client, revision: i64) -> Outcome<pb::HashKvResponse>
 }
 
 /// Returns the hash at a revision and the compact revision, or `None` if a compaction prevents it.
-pub async fn readable_hash(client: &Client, revision: i64) -> Outcome<Option<(u32, i64)>> {
+pub(crate) async fn readable_hash(client: &Client, revision: i64) -> Outcome<Option<(u32, i64)>> {
     match hash(client, revision).await {
         Ok(response) => Ok(Some((response.hash, response.compact_revision.max(0)))),
         Err(failure) if failure.is(errors::COMPACTED) => Ok(None),
@@ -110,7 +113,7 @@ pub async fn readable_hash(client: &Client, revision: i64) -> Outcome<Option<(u3
 
 /// Returns the last revision that did more than delete keys of ended leases. The search stops at `floor`, and at the
 /// compact revision.
-pub async fn last_write(client: &Client, floor: i64) -> Outcome<i64> {
+pub(crate) async fn last_write(client: &Client, floor: i64) -> Outcome<i64> {
     let now = client.now().await?.revision;
     if now <= floor {
         return Ok(floor);
@@ -151,20 +154,20 @@ fn all_keys() -> pb::WatchCreateRequest {
 }
 
 /// Waits for the response of a watch on `channel`. It may be large, so only silence ends the wait.
-pub async fn in_time<T>(channel: &Channel, response: impl Future<Output = Outcome<T>>) -> Outcome<T> {
+pub(crate) async fn in_time<T>(channel: &Channel, response: impl Future<Output = Outcome<T>>) -> Outcome<T> {
     let response = channel.idle_timeout(CHANGE_TIMEOUT, response).await;
     response.map_err(|_| Failure::transient("the watch is silent"))?
 }
 
 /// A watcher of an interval.
-pub struct ChangeWatcher {
+pub(crate) struct ChangeWatcher {
     pub channel: Channel,
     responses: tonic::Streaming<pb::WatchResponse>,
 }
 
 impl ChangeWatcher {
     /// Watches the keys of `read` after its revision.
-    pub async fn after(client: &Client, read: pb::RangeRequest) -> Outcome<ChangeWatcher> {
+    pub(crate) async fn after(client: &Client, read: pb::RangeRequest) -> Outcome<ChangeWatcher> {
         let pb::RangeRequest { key, range_end, revision, .. } = read;
         let create =
             pb::WatchCreateRequest { key, range_end, start_revision: revision + 1, ..Default::default() };
@@ -172,7 +175,7 @@ impl ChangeWatcher {
     }
 
     /// Watches all keys from the member's present revision. Returns once the member has made the watcher.
-    pub async fn from_now(client: &Client) -> Outcome<ChangeWatcher> {
+    pub(crate) async fn from_now(client: &Client) -> Outcome<ChangeWatcher> {
         let mut changes = ChangeWatcher::open(client, all_keys()).await?;
         in_time(&client.channel, changes.response()).await?;
         Ok(changes)
@@ -198,13 +201,13 @@ impl ChangeWatcher {
     }
 
     /// Like [`ChangeWatcher::wait`], for a revision that the member is known to have.
-    pub async fn next(&mut self, bytes_max: usize) -> Outcome<Vec<MirrorChange>> {
+    pub(crate) async fn next(&mut self, bytes_max: usize) -> Outcome<Vec<MirrorChange>> {
         in_time(&self.channel.clone(), self.wait(bytes_max)).await
     }
 
     /// Waits for the next revision, and adds the others that have arrived, until they pass `bytes_max`.
     /// etcd never splits a revision unasked.
-    pub async fn wait(&mut self, bytes_max: usize) -> Outcome<Vec<MirrorChange>> {
+    pub(crate) async fn wait(&mut self, bytes_max: usize) -> Outcome<Vec<MirrorChange>> {
         let mut changes = Vec::<MirrorChange>::new();
         let mut bytes = 0;
         while bytes < bytes_max {

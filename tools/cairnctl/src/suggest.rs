@@ -8,7 +8,7 @@
 use crate::program::stands_in;
 
 /// Returns a line break and a question with the closest of `names`, or nothing if none is close.
-pub fn did_you_mean<'a>(typed: &str, prefix: &str, names: impl Iterator<Item = &'a str>) -> String {
+pub(crate) fn did_you_mean<'a>(typed: &str, prefix: &str, names: impl Iterator<Item = &'a str>) -> String {
     let edits_max = (typed.chars().count() / 3).clamp(1, 3);
     let shares_start =
         |name: &str| typed.len().min(name.len()) >= 3 && (name.starts_with(typed) || typed.starts_with(name));

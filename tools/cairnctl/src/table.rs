@@ -4,12 +4,12 @@
 //! Owns      the choice between columns and paragraphs.
 
 use crate::print::COLUMNS;
-pub use cairn_cli::table::boxed;
+pub(crate) use cairn_cli::table::boxed;
 use cairn_cli::table::{Align, GAP, TableLayout, WidthUnit};
 
 /// Lays rows out for a terminal: in columns if those fit, and otherwise as one paragraph for each row. A cell may be a
 /// list with commas.
-pub fn fit(head: &[&str], rows: &[Vec<String>]) -> String {
+pub(crate) fn fit(head: &[&str], rows: &[Vec<String>]) -> String {
     let head: Vec<String> = head.iter().map(|cell| cell.to_uppercase()).collect();
     let all_rows = || [&head].into_iter().chain(rows);
     let layout = TableLayout::measure(WidthUnit::Chars, &vec![Align::Left; head.len()], all_rows());

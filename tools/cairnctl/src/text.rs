@@ -7,10 +7,10 @@ use cairn_common::syntax::is_hidden;
 use std::fmt::Write as _;
 use yaml_rust2::Yaml;
 
-pub use cairn_common::syntax::{format_duration as duration, format_size as size};
+pub(crate) use cairn_common::syntax::{format_duration as duration, format_size as size};
 
 /// Go's `%q`. It escapes every character that a terminal may obey or a reader cannot see.
-pub fn quoted(bytes: &[u8]) -> String {
+pub(crate) fn quoted(bytes: &[u8]) -> String {
     let mut out = String::with_capacity(bytes.len() + 2);
     out.push('"');
     for chunk in bytes.utf8_chunks() {
@@ -42,7 +42,7 @@ pub fn quoted(bytes: &[u8]) -> String {
 }
 
 /// Quotes the texts with hidden characters in a document. YAML has all of Go's escapes.
-pub fn visible_yaml(node: Yaml) -> Yaml {
+pub(crate) fn visible_yaml(node: Yaml) -> Yaml {
     match node {
         // The emitter escapes only ASCII, and writes the text of a `Real` as it is.
         Yaml::String(text) if text.contains(is_hidden) => Yaml::Real(quoted(text.as_bytes())),
@@ -55,7 +55,7 @@ pub fn visible_yaml(node: Yaml) -> Yaml {
 }
 
 /// Reads a text in Go's double quotes; `None` if it is none.
-pub fn unquoted(text: &str) -> Option<Vec<u8>> {
+pub(crate) fn unquoted(text: &str) -> Option<Vec<u8>> {
     let mut rest = text.strip_prefix('"')?.strip_suffix('"')?;
     let mut out = Vec::new();
     while let Some(c) = rest.chars().next() {
@@ -109,12 +109,12 @@ fn push(out: &mut Vec<u8>, c: char) {
 }
 
 /// Each byte as `\xHH`.
-pub fn hex_escaped(bytes: &[u8]) -> Vec<u8> {
+pub(crate) fn hex_escaped(bytes: &[u8]) -> Vec<u8> {
     bytes.iter().flat_map(|byte| format!("\\x{byte:02x}").into_bytes()).collect()
 }
 
 /// Cuts the middle out of a text with more than `chars_max` characters.
-pub fn shortened(text: &str, chars_max: usize) -> String {
+pub(crate) fn shortened(text: &str, chars_max: usize) -> String {
     let chars: Vec<char> = text.chars().collect();
     if chars.len() <= chars_max {
         return text.to_owned();
@@ -124,7 +124,7 @@ pub fn shortened(text: &str, chars_max: usize) -> String {
 }
 
 /// The present time in UTC, to the second: `2026-01-31T12:00:00Z`.
-pub fn timestamp() -> String {
+pub(crate) fn timestamp() -> String {
     jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 

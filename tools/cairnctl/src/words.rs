@@ -6,7 +6,7 @@
 use crate::{raw, text::unquoted};
 
 /// The words of a line; `None` if a quote is not closed.
-pub fn split(line: &str) -> Option<Vec<String>> {
+pub(crate) fn split(line: &str) -> Option<Vec<String>> {
     let mut words = Vec::new();
     let mut rest = line.trim_start();
     while let Some(first) = rest.chars().next() {
@@ -27,7 +27,7 @@ pub fn split(line: &str) -> Option<Vec<String>> {
 }
 
 /// The length of the quoted text at the beginning, with its quotes.
-pub fn end_of_quote(text: &str) -> Option<usize> {
+pub(crate) fn end_of_quote(text: &str) -> Option<usize> {
     let mut escaped = false;
     for (at, c) in text.char_indices().skip(1) {
         match c {

@@ -78,7 +78,7 @@ pub fn base64(bytes: &[u8]) -> String {
 }
 
 /// Decodes standard base64 with padding. Returns `None` for anything else.
-pub fn unbase64(text: &str) -> Option<Vec<u8>> {
+pub(crate) fn unbase64(text: &str) -> Option<Vec<u8>> {
     STANDARD.decode(text).ok()
 }
 
@@ -91,7 +91,7 @@ pub fn put<M: SerializeMap>(map: &mut M, name: &str, bytes: &[u8]) -> Result<(),
 }
 
 /// Writes bytes as a JSON value of their own: an object with one field, `text` or `text_base64`.
-pub fn as_text<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+pub(crate) fn as_text<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
     let mut map = serializer.serialize_map(Some(1))?;
     put(&mut map, "text", bytes)?;
     map.end()

@@ -23,13 +23,13 @@ const BLOCK_BYTES: usize = 4096;
 
 /// Locks on a member that does not run.
 #[derive(Debug)]
-pub struct StoppedMemberLock {
+pub(crate) struct StoppedMemberLock {
     _held: Vec<File>,
 }
 
 impl StoppedMemberLock {
     /// Makes sure that no member runs in `dir`, and that none starts there while the result exists.
-    pub fn acquire(dir: &Path) -> Outcome<StoppedMemberLock> {
+    pub(crate) fn acquire(dir: &Path) -> Outcome<StoppedMemberLock> {
         let mut held = Vec::new();
         for name in LOCKS {
             let path = dir.join(name);
@@ -51,13 +51,13 @@ impl StoppedMemberLock {
 }
 
 /// Returns true if a member runs in `dir`. If none does, this holds a shared lock for one system call.
-pub fn is_running(dir: &Path) -> bool {
+pub(crate) fn is_running(dir: &Path) -> bool {
     let is_locked = |file: File| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
     LOCKS.iter().any(|name| File::open(dir.join(name)).is_ok_and(is_locked))
 }
 
 /// Copies a file. Blocks of zeros become holes.
-pub fn file(from: &Path, to: &Path) -> Outcome<()> {
+pub(crate) fn file(from: &Path, to: &Path) -> Outcome<()> {
     let mut source = File::open(from).map_err(|e| Failure::io("open", from, &e))?;
     let len = source.metadata().map_err(|e| Failure::io("measure", from, &e))?.len();
     let target = OpenOptions::new()

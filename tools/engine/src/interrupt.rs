@@ -19,7 +19,7 @@ use crate::shell;
 
 /// What the command has made so far.
 #[derive(Debug)]
-pub enum OutputStage {
+pub(crate) enum OutputStage {
     Nothing,
     /// A data directory on which no member starts.
     UnfinishedDir(PathBuf),
@@ -41,18 +41,18 @@ static STAGE: Mutex<OutputStage> = Mutex::new(OutputStage::Nothing);
 static SCRATCH_DIRS: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
 /// Locks the list of the directories that a signal removes. From now on SIGINT and SIGTERM do that.
-pub fn scratch_dirs() -> Outcome<MutexGuard<'static, Vec<PathBuf>>> {
+pub(crate) fn scratch_dirs() -> Outcome<MutexGuard<'static, Vec<PathBuf>>> {
     catch_signals()?;
     Ok(SCRATCH_DIRS.lock())
 }
 
 /// Locks the stage. A signal takes effect only after the guard is dropped.
-pub fn stage() -> MutexGuard<'static, OutputStage> {
+pub(crate) fn stage() -> MutexGuard<'static, OutputStage> {
     STAGE.lock()
 }
 
 /// Begins a command. From now on SIGINT and SIGTERM end the process with a last line.
-pub fn handle_signals() -> Outcome<()> {
+pub(crate) fn handle_signals() -> Outcome<()> {
     *stage() = OutputStage::Nothing;
     catch_signals()
 }
@@ -64,7 +64,7 @@ fn catch_signals() -> Outcome<()> {
 }
 
 /// Returns the line that follows the cause of a failure.
-pub fn line_after_failure() -> String {
+pub(crate) fn line_after_failure() -> String {
     stage().describe("remove the cause, and run the same command again")
 }
 

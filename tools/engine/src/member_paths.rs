@@ -23,7 +23,7 @@ use crate::store_kind::StoreKind;
 
 /// A member's or a backup's directories.
 #[derive(Clone, Debug)]
-pub struct MemberPaths {
+pub(crate) struct MemberPaths {
     /// Reads the files. Those in a backup are not files of the system, so they need a `Vfs` of their own.
     pub vfs: Arc<dyn Vfs>,
     /// The directory of `engine.db`.
@@ -36,19 +36,19 @@ pub struct MemberPaths {
     pub _unpacked: Option<Arc<tempfile::TempDir>>,
 }
 
-pub const STORE_FILE: &str = "engine.db";
+pub(crate) const STORE_FILE: &str = "engine.db";
 /// This file tells the daemon that the directory is Cairn's and not etcd's. It must exist before the WAL does,
 /// because WAL files have names like etcd's.
-pub const MARK: &str = "CAIRN";
+pub(crate) const MARK: &str = "CAIRN";
 
 impl MemberPaths {
     /// Finds a member's directories, for a command that copies or repairs them.
-    pub fn find(args: &cli::MemberArgs) -> Outcome<MemberPaths> {
+    pub(crate) fn find(args: &cli::MemberArgs) -> Outcome<MemberPaths> {
         MemberPaths::find_dir(&args.dir, args.wal_dir.as_deref())?.with_known_data()
     }
 
     /// Does the same, and also accepts a member that has set its damaged store aside, or has lost it.
-    pub fn find_damaged(args: &cli::MemberArgs) -> Outcome<MemberPaths> {
+    pub(crate) fn find_damaged(args: &cli::MemberArgs) -> Outcome<MemberPaths> {
         MemberPaths::find(args).and_then(MemberPaths::with_keys).or_else(|missing| {
             let mut candidates = store_dirs(&args.dir)?.into_iter();
             let log_of = |store: &Path| args.wal_dir.clone().unwrap_or_else(|| default_log(store));
@@ -70,7 +70,7 @@ impl MemberPaths {
     }
 
     /// Returns the store's file, or the damaged one if the member has set that aside and has got no other.
-    pub fn store_or_quarantined(&self) -> PathBuf {
+    pub(crate) fn store_or_quarantined(&self) -> PathBuf {
         let aside = quarantine_file(&self.store);
         if !self.store_file().exists() && aside.exists() { aside } else { self.store_file() }
     }
@@ -89,26 +89,26 @@ impl MemberPaths {
     }
 
     /// Returns the kind of the store in a directory or a backup, if it can be opened. It prints no warning.
-    pub fn kind_at(path: &Path) -> Option<StoreKind> {
+    pub(crate) fn kind_at(path: &Path) -> Option<StoreKind> {
         if path.is_file() {
             return MemberPaths::in_backup(path).ok()?.kind();
         }
         store_dirs(path).ok()?.iter().find_map(|dir| MemberPaths::in_dirs(dir, None).kind())
     }
 
-    pub fn kind(&self) -> Option<StoreKind> {
+    pub(crate) fn kind(&self) -> Option<StoreKind> {
         Store::open(&self.vfs, &self.store, SCHEMA).ok().as_ref().map(StoreKind::of)
     }
 
     /// Refuses the store of a witness, and one whose trees only its program knows.
-    pub fn with_known_data(self) -> Outcome<MemberPaths> {
+    pub(crate) fn with_known_data(self) -> Outcome<MemberPaths> {
         let Ok(store) = Store::open(&self.vfs, &self.store, SCHEMA) else { return Ok(self) };
         self.refuse_witness(&store)?;
         if StoreKind::of(&store) == StoreKind::OwnTrees { Err(self.unknown_trees()) } else { Ok(self) }
     }
 
     /// Also refuses a store without keys.
-    pub fn with_keys(self) -> Outcome<MemberPaths> {
+    pub(crate) fn with_keys(self) -> Outcome<MemberPaths> {
         if self.kind() != Some(StoreKind::Revisions) {
             return self.with_known_data();
         }
@@ -116,7 +116,7 @@ impl MemberPaths {
         Err(Failure::Unable(format!("{dir} is a RevisionStore, which has no keys: use info, dump or backup")))
     }
 
-    pub fn unknown_trees(&self) -> Failure {
+    pub(crate) fn unknown_trees(&self) -> Failure {
         Failure::Unable(format!(
             "{} has trees that only the program which embeds the engine knows: check them there, with Db::verify",
             self.store.display()
@@ -124,7 +124,7 @@ impl MemberPaths {
     }
 
     /// Finds a member's directories or a backup, for a command that only reads.
-    pub fn find_readable(args: &cli::MemberArgs) -> Outcome<MemberPaths> {
+    pub(crate) fn find_readable(args: &cli::MemberArgs) -> Outcome<MemberPaths> {
         if !args.dir.is_file() {
             return MemberPaths::find_dir(&args.dir, args.wal_dir.as_deref());
         }
@@ -155,12 +155,12 @@ impl MemberPaths {
     }
 
     /// Does the same for a command that needs no WAL.
-    pub fn find_readable_store(args: &cli::StoreDir) -> Outcome<MemberPaths> {
+    pub(crate) fn find_readable_store(args: &cli::StoreDir) -> Outcome<MemberPaths> {
         MemberPaths::find_readable(&cli::MemberArgs { dir: args.dir.clone(), wal_dir: None })
     }
 
     /// Finds the files in a backup.
-    pub fn in_backup(file: &Path) -> Outcome<MemberPaths> {
+    pub(crate) fn in_backup(file: &Path) -> Outcome<MemberPaths> {
         let files = BackupFiles::open(&StdVfs, file)?;
         let store = file.to_path_buf();
         let log = files.log_dir();
@@ -168,7 +168,7 @@ impl MemberPaths {
     }
 
     /// Takes the files in the directories `store` and `log`.
-    pub fn in_dirs(store: &Path, log: Option<PathBuf>) -> MemberPaths {
+    pub(crate) fn in_dirs(store: &Path, log: Option<PathBuf>) -> MemberPaths {
         MemberPaths { vfs: Arc::new(StdVfs), store: store.to_path_buf(), log, backup: None, _unpacked: None }
     }
 
@@ -209,12 +209,12 @@ impl MemberPaths {
     }
 
     /// Finds the directory of the store, for a command that needs no WAL.
-    pub fn find_store(args: &cli::StoreDir) -> Outcome<PathBuf> {
+    pub(crate) fn find_store(args: &cli::StoreDir) -> Outcome<PathBuf> {
         Ok(MemberPaths::find_dir(&args.dir, None)?.store)
     }
 
     /// Finds the WAL's directory, and the store that it belongs to. A WAL may also be alone, without a store.
-    pub fn find_log(args: &cli::MemberArgs) -> Outcome<(PathBuf, Option<MemberPaths>)> {
+    pub(crate) fn find_log(args: &cli::MemberArgs) -> Outcome<(PathBuf, Option<MemberPaths>)> {
         let alone = args.wal_dir.as_ref().unwrap_or(&args.dir);
         match MemberPaths::find_readable(args) {
             Ok(paths) => match paths.log.clone() {
@@ -230,23 +230,23 @@ impl MemberPaths {
     }
 
     /// Returns the error for a command that needs the WAL and has none.
-    pub fn without_log(&self) -> Failure {
+    pub(crate) fn without_log(&self) -> Failure {
         let beside = self.default_log();
         Failure::Unable(format!("there is no log in {}: say where it is with --wal-dir", beside.display()))
     }
 
     /// Returns where the WAL is without `--wal-dir`.
-    pub fn default_log(&self) -> PathBuf {
+    pub(crate) fn default_log(&self) -> PathBuf {
         default_log(&self.store)
     }
 
     /// Returns the file that holds the store.
-    pub fn store_file(&self) -> PathBuf {
+    pub(crate) fn store_file(&self) -> PathBuf {
         self.backup.clone().unwrap_or_else(|| self.store.join(STORE_FILE))
     }
 }
 
-pub fn format_of(file: &Path) -> Outcome<FileFormat> {
+pub(crate) fn format_of(file: &Path) -> Outcome<FileFormat> {
     let format = std::fs::File::open(file).and_then(|file| FileFormat::of_file(&file));
     format.map_err(|error| Failure::io("read", file, &error))
 }

@@ -15,13 +15,13 @@ use cairn_core::state::FatalError;
 use cairn_engine::Error;
 use cairn_mvcc::OpError;
 
-pub const DAMAGED: u8 = 1;
-pub const COULD_NOT_INSPECT: u8 = 2;
-pub const WRONG_USAGE: u8 = 64;
+pub(crate) const DAMAGED: u8 = 1;
+pub(crate) const COULD_NOT_INSPECT: u8 = 2;
+pub(crate) const WRONG_USAGE: u8 = 64;
 
 /// The verdict of a command that ran to its end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Soundness {
+pub(crate) enum Soundness {
     Sound,
     /// The command found damage and has reported it.
     Damaged,
@@ -29,7 +29,7 @@ pub enum Soundness {
 
 /// Why a command did not run to its end.
 #[derive(Debug, thiserror::Error)]
-pub enum Failure {
+pub(crate) enum Failure {
     /// Damage that the command cannot get past.
     #[error("{0}")]
     Damage(String),
@@ -42,36 +42,36 @@ pub enum Failure {
     OutputClosed,
 }
 
-pub type Outcome<T = Soundness> = Result<T, Failure>;
+pub(crate) type Outcome<T = Soundness> = Result<T, Failure>;
 
 impl Soundness {
-    pub fn exit_code(self) -> ExitCode {
+    pub(crate) fn exit_code(self) -> ExitCode {
         match self {
             Soundness::Sound => ExitCode::SUCCESS,
             Soundness::Damaged => ExitCode::from(DAMAGED),
         }
     }
 
-    pub fn word(self) -> &'static str {
+    pub(crate) fn word(self) -> &'static str {
         match self {
             Soundness::Sound => "sound",
             Soundness::Damaged => "damaged",
         }
     }
 
-    pub fn from_damages(damages: u64) -> Soundness {
+    pub(crate) fn from_damages(damages: u64) -> Soundness {
         if damages == 0 { Soundness::Sound } else { Soundness::Damaged }
     }
 }
 
 impl Failure {
     /// Describes a system call on `path` that failed.
-    pub fn io(what: &str, path: &Path, error: &io::Error) -> Failure {
+    pub(crate) fn io(what: &str, path: &Path, error: &io::Error) -> Failure {
         Failure::Unable(format!("cannot {what} {}: {error}", path.display()))
     }
 
     /// Prints the reason to standard error.
-    pub fn print(&self) {
+    pub(crate) fn print(&self) {
         match self {
             Failure::Damage(text) | Failure::Unable(text) => eprintln!("engine: {text}"),
             Failure::Usage(text) => eprintln!("engine: {text}; see engine --help"),
@@ -79,7 +79,7 @@ impl Failure {
         }
     }
 
-    pub fn exit_code(&self) -> ExitCode {
+    pub(crate) fn exit_code(&self) -> ExitCode {
         ExitCode::from(match self {
             Failure::Damage(_) => DAMAGED,
             Failure::Unable(_) | Failure::OutputClosed => COULD_NOT_INSPECT,

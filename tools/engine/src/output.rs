@@ -21,7 +21,7 @@ const MEASURED_ROWS: usize = 512;
 
 /// What a colour stands for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum TextStyle {
+pub(crate) enum TextStyle {
     Good,
     Bad,
     Head,
@@ -40,7 +40,7 @@ impl TextStyle {
     }
 }
 
-pub struct Output {
+pub(crate) struct Output {
     to: BufWriter<Stdout>,
     pub json: bool,
     colour: bool,
@@ -51,7 +51,7 @@ pub struct Output {
 }
 
 impl Output {
-    pub fn new(json: bool) -> Output {
+    pub(crate) fn new(json: bool) -> Output {
         let stdout = io::stdout();
         let colour =
             stdout.is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
@@ -59,16 +59,16 @@ impl Output {
     }
 
     /// Returns the text in a colour, or plain if colour is off.
-    pub fn paint(&self, paint: TextStyle, text: &str) -> String {
+    pub(crate) fn paint(&self, paint: TextStyle, text: &str) -> String {
         if self.colour { format!("\x1b[{}m{text}\x1b[0m", paint.code()) } else { text.to_owned() }
     }
 
-    pub fn line(&mut self, text: &str) -> Outcome<()> {
+    pub(crate) fn line(&mut self, text: &str) -> Outcome<()> {
         self.raw(text.as_bytes())?;
         self.raw(b"\n")
     }
 
-    pub fn raw(&mut self, bytes: &[u8]) -> Outcome<()> {
+    pub(crate) fn raw(&mut self, bytes: &[u8]) -> Outcome<()> {
         match self.held.as_mut().map(|spool| spool.push(bytes)) {
             None => self.to.write_all(bytes).map_err(|e| write_failure(&e)),
             Some(Ok(())) => Ok(()),
@@ -78,26 +78,26 @@ impl Output {
     }
 
     /// Holds back all further output until [`release`](Output::release).
-    pub fn hold(&mut self) {
+    pub(crate) fn hold(&mut self) {
         self.held = Some(OutputSpool::default());
     }
 
-    pub fn is_held(&self) -> bool {
+    pub(crate) fn is_held(&self) -> bool {
         self.held.is_some()
     }
 
     /// Forgets the output that was held back, and prints further output at once.
-    pub fn discard(&mut self) {
+    pub(crate) fn discard(&mut self) {
         self.held = None;
     }
 
     /// Prints the output that was held back.
-    pub fn release(&mut self) -> Outcome<()> {
+    pub(crate) fn release(&mut self) -> Outcome<()> {
         self.held.take().map_or(Ok(()), |spool| spool.drain(&mut self.to)).map_err(|e| write_failure(&e))
     }
 
     /// Prints one JSON value on a line of its own.
-    pub fn json(&mut self, value: &impl Serialize) -> Outcome<()> {
+    pub(crate) fn json(&mut self, value: &impl Serialize) -> Outcome<()> {
         if let Some(captured) = &mut self.captured {
             *captured = serde_json::to_value(value).map_err(|error| Failure::Unable(error.to_string()))?;
             return Ok(());
@@ -106,12 +106,12 @@ impl Output {
         self.line(&escape_hidden_in_json(text))
     }
 
-    pub fn flush(&mut self) -> Outcome<()> {
+    pub(crate) fn flush(&mut self) -> Outcome<()> {
         self.to.flush().map_err(|e| write_failure(&e))
     }
 }
 
-pub fn write_failure(error: &io::Error) -> Failure {
+pub(crate) fn write_failure(error: &io::Error) -> Failure {
     match error.kind() {
         io::ErrorKind::BrokenPipe => Failure::OutputClosed,
         _ => Failure::Unable(format!("cannot write the output: {error}")),
@@ -120,21 +120,21 @@ pub fn write_failure(error: &io::Error) -> Failure {
 
 /// One column.
 #[derive(Clone, Copy, Debug)]
-pub struct Column {
+pub(crate) struct Column {
     pub name: &'static str,
     pub align: Align,
 }
 
-pub const fn left(name: &'static str) -> Column {
+pub(crate) const fn left(name: &'static str) -> Column {
     Column { name, align: Align::Left }
 }
 
-pub const fn right(name: &'static str) -> Column {
+pub(crate) const fn right(name: &'static str) -> Column {
     Column { name, align: Align::Right }
 }
 
 /// A table that prints its rows as they come.
-pub struct StreamingTable {
+pub(crate) struct StreamingTable {
     columns: &'static [Column],
     waiting: Vec<Vec<String>>,
     /// Set once the head is printed.
@@ -142,11 +142,11 @@ pub struct StreamingTable {
 }
 
 impl StreamingTable {
-    pub fn new(columns: &'static [Column]) -> StreamingTable {
+    pub(crate) fn new(columns: &'static [Column]) -> StreamingTable {
         StreamingTable { columns, waiting: Vec::new(), layout: None }
     }
 
-    pub fn row(&mut self, output: &mut Output, cells: Vec<String>) -> Outcome<()> {
+    pub(crate) fn row(&mut self, output: &mut Output, cells: Vec<String>) -> Outcome<()> {
         assert_eq!(cells.len(), self.columns.len(), "a row has a cell for each column");
         if let Some(layout) = &self.layout {
             return output.line(&layout.line(&cells));
@@ -156,11 +156,11 @@ impl StreamingTable {
     }
 
     /// Returns true if no row has come yet.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.layout.is_none() && self.waiting.is_empty()
     }
 
-    pub fn end(&mut self, output: &mut Output) -> Outcome<()> {
+    pub(crate) fn end(&mut self, output: &mut Output) -> Outcome<()> {
         if self.layout.is_none() { self.begin(output) } else { Ok(()) }
     }
 
@@ -184,14 +184,14 @@ fn measure<'a>(columns: &[Column], rows: impl IntoIterator<Item = &'a Vec<String
 
 /// Lines of `name   value`, aligned.
 #[derive(Default)]
-pub struct FactList(Vec<(String, String)>);
+pub(crate) struct FactList(Vec<(String, String)>);
 
 impl FactList {
-    pub fn add(&mut self, name: impl Into<String>, value: impl Into<String>) {
+    pub(crate) fn add(&mut self, name: impl Into<String>, value: impl Into<String>) {
         self.0.push((name.into(), value.into()));
     }
 
-    pub fn print(self, output: &mut Output) -> Outcome<()> {
+    pub(crate) fn print(self, output: &mut Output) -> Outcome<()> {
         let width = self.0.iter().map(|(name, _)| name.chars().count()).max().unwrap_or(0);
         for (name, value) in self.0 {
             output.line(&format!("{name:<width$}  {value}"))?;

@@ -20,7 +20,7 @@ use crate::new_file::parent_of;
 const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
 #[derive(Clone, Copy)]
-pub struct Owner {
+pub(crate) struct Owner {
     user: Uid,
     group: Gid,
 }
@@ -28,19 +28,19 @@ pub struct Owner {
 impl Owner {
     /// Returns the owner of `dir`, or of the nearest directory above it that exists. Returns `None` if that is root,
     /// or if this process is not.
-    pub fn of_place(dir: &Path) -> Option<Owner> {
+    pub(crate) fn of_place(dir: &Path) -> Option<Owner> {
         let place = dir.ancestors().chain([Path::new(".")]).find_map(|dir| dir.metadata().ok())?;
         let is_other = rustix::process::geteuid().is_root() && place.uid() != 0;
         is_other.then(|| Owner { user: Uid::from_raw(place.uid()), group: Gid::from_raw(place.gid()) })
     }
 
     /// Takes a directory with all that is in it.
-    pub fn take_tree(self, dir: &Path) -> io::Result<()> {
+    pub(crate) fn take_tree(self, dir: &Path) -> io::Result<()> {
         self.take_opened(rustix::fs::open(dir, DIRECTORY, Mode::empty())?.as_fd())
     }
 
     /// Takes a directory alone.
-    pub fn take_dir(self, dir: &Path) -> io::Result<()> {
+    pub(crate) fn take_dir(self, dir: &Path) -> io::Result<()> {
         let dir = rustix::fs::open(dir, DIRECTORY, Mode::empty())?;
         Ok(rustix::fs::fchown(dir, Some(self.user), Some(self.group))?)
     }
@@ -71,7 +71,7 @@ impl Owner {
 }
 
 /// Returns `dir` and the directories above it that do not exist yet, the innermost first.
-pub fn missing_dirs(dir: &Path) -> Vec<PathBuf> {
+pub(crate) fn missing_dirs(dir: &Path) -> Vec<PathBuf> {
     let upwards = std::iter::successors(Some(dir), |dir| Some(parent_of(dir)).filter(|parent| parent != dir));
     upwards.take_while(|dir| dir.symlink_metadata().is_err()).map(Path::to_path_buf).collect()
 }

@@ -15,7 +15,7 @@ use crate::interrupt::{self, OutputStage};
 use crate::new_file::{self, CreateError, Leftover, PRIVATE_MODE, parent_of};
 use crate::outcome::{Failure, Outcome};
 
-pub struct PartialFile {
+pub(crate) struct PartialFile {
     pub file: File,
     pub temp: PathBuf,
     path: PathBuf,
@@ -23,7 +23,7 @@ pub struct PartialFile {
 
 impl PartialFile {
     /// Begins the file `path`, which must not exist. `is_own` recognises the first bytes of such a file.
-    pub fn begin(path: &Path, is_own: fn(&[u8]) -> bool) -> Outcome<PartialFile> {
+    pub(crate) fn begin(path: &Path, is_own: fn(&[u8]) -> bool) -> Outcome<PartialFile> {
         if path.exists() {
             return Err(Failure::Unable(format!("{} already exists: name a new file", path.display())));
         }
@@ -48,7 +48,7 @@ impl PartialFile {
     }
 
     /// Makes the file durable, and gives it its name.
-    pub fn finish(self) -> Outcome<()> {
+    pub(crate) fn finish(self) -> Outcome<()> {
         self.file.sync_all().map_err(|e| Failure::io("write", &self.temp, &e))?;
         let mut stage = interrupt::stage();
         new_file::rename(&self.file, &self.temp, &self.path)

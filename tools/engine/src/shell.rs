@@ -9,7 +9,7 @@
 const SECRET_FLAGS: [&str; 3] = ["--user", "--password", "--auth-jwt-token"];
 
 /// Quotes a word if a shell would change it.
-pub fn quote(word: &str) -> String {
+pub(crate) fn quote(word: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "%+,-./:=@_".contains(c);
     if !word.is_empty() && word.chars().all(is_plain) {
         word.to_owned()
@@ -19,7 +19,7 @@ pub fn quote(word: &str) -> String {
 }
 
 /// Returns a command line that repeats this process.
-pub fn own_command() -> String {
+pub(crate) fn own_command() -> String {
     let mut words = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
     let mut words_left = Vec::new();
     while let Some(word) = words.next() {

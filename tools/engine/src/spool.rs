@@ -15,7 +15,7 @@ use cairn_engine::io::{StdVfs, Vfs as _};
 const BUFFER_BYTES: usize = 1 << 20;
 
 #[derive(Default)]
-pub struct OutputSpool {
+pub(crate) struct OutputSpool {
     file: Option<File>,
     file_bytes: u64,
     file_bytes_max: u64,
@@ -25,7 +25,7 @@ pub struct OutputSpool {
 
 impl OutputSpool {
     /// Keeps `bytes`, also if it fails. After a failure the caller should drain the spool.
-    pub fn push(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub(crate) fn push(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.buffer.extend_from_slice(bytes);
         if self.buffer.len() < BUFFER_BYTES {
             return Ok(());
@@ -49,7 +49,7 @@ impl OutputSpool {
     }
 
     /// Writes everything to `to`.
-    pub fn drain(self, to: &mut impl Write) -> io::Result<()> {
+    pub(crate) fn drain(self, to: &mut impl Write) -> io::Result<()> {
         if let Some(file) = self.file {
             io::copy(&mut file.take(self.file_bytes), to)?;
         }

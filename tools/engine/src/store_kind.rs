@@ -14,7 +14,7 @@ use cairn_mvcc::{InspectedStore, SCHEMA};
 const KEY_TREES: usize = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum StoreKind {
+pub(crate) enum StoreKind {
     /// That of a member, or of a `Database`.
     Keys,
     /// That of a `RevisionStore`.
@@ -24,7 +24,7 @@ pub enum StoreKind {
 }
 
 #[derive(Clone, Copy)]
-pub struct StoreTotals {
+pub(crate) struct StoreTotals {
     pub revision: i64,
     /// It is -1 before the first compaction.
     pub compact_revision: i64,
@@ -32,7 +32,7 @@ pub struct StoreTotals {
 }
 
 impl StoreKind {
-    pub fn of(store: &Store) -> StoreKind {
+    pub(crate) fn of(store: &Store) -> StoreKind {
         let slot = store.slot();
         match &slot.roots[..] {
             roots if roots.len() >= KEY_TREES => StoreKind::Keys,
@@ -48,11 +48,11 @@ impl StoreKind {
     }
 
     /// Returns the schema for a copy. `SCHEMA` reads a `RevisionStore` too, but would add its other trees.
-    pub fn schema(self) -> Schema {
+    pub(crate) fn schema(self) -> Schema {
         if self == StoreKind::Revisions { REVISION_SCHEMA } else { SCHEMA }
     }
 
-    pub fn totals(self, view: View) -> Result<StoreTotals, Error> {
+    pub(crate) fn totals(self, view: View) -> Result<StoreTotals, Error> {
         if self == StoreKind::Revisions {
             let live_bytes = view.root(&REVISION_SCHEMA[0]).bytes as i64;
             let revisions = RevisionView::new(view);

@@ -39,7 +39,7 @@ use crate::shell;
 /// Only the owner may read a member's files.
 const DIR_MODE: u32 = 0o700;
 
-pub struct NewDataDir {
+pub(crate) struct NewDataDir {
     dir: PathBuf,
     partial: PathBuf,
     /// The directory of the WAL, if it is outside the data directory.
@@ -58,7 +58,7 @@ pub struct NewDataDir {
 
 impl NewDataDir {
     /// Begins a data directory in `dir`, and creates `dir` if it is missing.
-    pub fn begin(dir: &Path) -> Outcome<NewDataDir> {
+    pub(crate) fn begin(dir: &Path) -> Outcome<NewDataDir> {
         refuse_member(dir)?;
         let partial = dir.join(UNFINISHED_DIR);
         let made_dir = !dir.exists();
@@ -108,7 +108,7 @@ impl NewDataDir {
 
     /// Puts the WAL into `dir` if there is one. It must be missing, empty, or left by an interrupted command that
     /// made the same data directory.
-    pub fn with_log_in(mut self, dir: Option<&Path>) -> Outcome<NewDataDir> {
+    pub(crate) fn with_log_in(mut self, dir: Option<&Path>) -> Outcome<NewDataDir> {
         let Some(dir) = dir.filter(|dir| *dir != self.dir.join("member/wal")) else { return Ok(self) };
         self.made_dirs.extend(missing_dirs(dir));
         StdVfs.create_dir(dir).map_err(|e| Failure::io("make", dir, &e))?;
@@ -129,17 +129,17 @@ impl NewDataDir {
     }
 
     /// The directory for the new store.
-    pub fn store(&self) -> &Path {
+    pub(crate) fn store(&self) -> &Path {
         &self.partial
     }
 
     /// The directory for the new WAL.
-    pub fn log(&self) -> PathBuf {
+    pub(crate) fn log(&self) -> PathBuf {
         self.log.clone().unwrap_or_else(|| self.partial.join("wal"))
     }
 
     /// Makes the new WAL from `part`.
-    pub fn make_log(&self, part: &LogPart, install: InstallId) -> Outcome<()> {
+    pub(crate) fn make_log(&self, part: &LogPart, install: InstallId) -> Outcome<()> {
         let wal = part.make_log(&self.log(), wal_options(part.member_id)?, install)?;
         // An embedded store may lie unopened for long, and has no peer that would show a lost end.
         if EmbeddedKind::of_log_owner(part.member_id).is_some() {
@@ -149,7 +149,7 @@ impl NewDataDir {
     }
 
     /// Renames the finished directory to `member`.
-    pub fn finish(mut self) -> Outcome<()> {
+    pub(crate) fn finish(mut self) -> Outcome<()> {
         let member = self.dir.join("member");
         let failed = |error: io::Error| Failure::io("name", &member, &error);
         fs::remove_file(self.partial.join(UNFINISHED_COMMAND)).map_err(failed)?;
@@ -220,14 +220,14 @@ impl Drop for NewDataDir {
 }
 
 /// Returns true if `dir` is the data directory or the WAL directory of an interrupted or running command.
-pub fn is_unfinished(dir: &Path) -> bool {
+pub(crate) fn is_unfinished(dir: &Path) -> bool {
     let is_unfinished_log = dir.join(UNFINISHED_LOG).exists();
     let is_unfinished_data = dir.join(UNFINISHED_DIR).exists() && !dir.join("member").exists();
     is_unfinished_log || is_unfinished_data
 }
 
 /// Refuses a directory that has a member.
-pub fn refuse_member(dir: &Path) -> Outcome<()> {
+pub(crate) fn refuse_member(dir: &Path) -> Outcome<()> {
     // Its program would go on using that store, and ignore the new one.
     if dir.join(STORE_FILE).exists() {
         return Err(Failure::Unable(format!(
@@ -287,7 +287,7 @@ fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
 }
 
 /// Returns a random number from the system.
-pub fn random() -> Outcome<u64> {
+pub(crate) fn random() -> Outcome<u64> {
     let path = Path::new("/dev/urandom");
     let mut bytes = [0; 8];
     let read = fs::File::open(path).and_then(|mut file| file.read_exact(&mut bytes));
@@ -297,26 +297,26 @@ pub fn random() -> Outcome<u64> {
 
 /// Returns the options for loading a store that founds a new cluster. It compresses as a member does: a backup of a
 /// store that fitted its quota must fit it again.
-pub fn store_options() -> cairn_engine::Options {
+pub(crate) fn store_options() -> cairn_engine::Options {
     let mut options = cairn_engine::Options::default();
     options.compress_values = true;
     options
 }
 
 /// Returns a random install id for a new store and its WAL.
-pub fn install() -> Outcome<InstallId> {
+pub(crate) fn install() -> Outcome<InstallId> {
     random().map(InstallId)
 }
 
 /// Returns the options of a member's new WAL.
-pub fn wal_options(member_id: u64) -> Outcome<WalOptions> {
+pub(crate) fn wal_options(member_id: u64) -> Outcome<WalOptions> {
     let mut options = WalOptions::new(Arc::new(StdVfs), member_id, random()?);
     options.parity = true;
     Ok(options)
 }
 
 /// Makes a directory that only this user can read, and that goes when the result is dropped or a signal ends the command.
-pub fn private_dir(prefix: &str, parent: &Path) -> Outcome<TempDir> {
+pub(crate) fn private_dir(prefix: &str, parent: &Path) -> Outcome<TempDir> {
     let mut scratch_dirs = interrupt::scratch_dirs()?;
     let mode = std::os::unix::fs::PermissionsExt::from_mode(0o700);
     let made = tempfile::Builder::new().prefix(prefix).permissions(mode).tempdir_in(parent);
@@ -326,7 +326,10 @@ pub fn private_dir(prefix: &str, parent: &Path) -> Outcome<TempDir> {
 }
 
 /// Changes a new store in one transaction, outside its WAL.
-pub fn edit_store<T>(dir: &Path, edit: impl FnOnce(&mut cairn_mvcc::Batch<'_>) -> Outcome<T>) -> Outcome<T> {
+pub(crate) fn edit_store<T>(
+    dir: &Path,
+    edit: impl FnOnce(&mut cairn_mvcc::Batch<'_>) -> Outcome<T>,
+) -> Outcome<T> {
     let (db, _) = Db::open(dir, SCHEMA, cairn_engine::Options::default())?;
     let meta = db.view().meta().clone();
     let mut store = cairn_mvcc::Store::open(db.clone())?;

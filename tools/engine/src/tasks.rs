@@ -197,12 +197,6 @@ impl StoreBuilder {
     pub fn write_database(&self, version: Version, out: &mut dyn Write) -> Result<(), TaskError> {
         self.0.write_database(version, out).map_err(task_error)
     }
-
-    /// Makes the store a member of a new cluster, and returns the report on that cluster. Members with another
-    /// `state` get another cluster id, so they refuse each other.
-    pub fn into_member(self, args: &RestoreArgs, state: &str) -> Result<serde_json::Value, TaskError> {
-        self.0.into_member(args, state).map(|cluster| cluster.to_json()).map_err(task_error)
-    }
 }
 
 /// Quotes a word of a command line if a shell would change it.

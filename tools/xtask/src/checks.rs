@@ -19,7 +19,7 @@ use crate::{Outcome, TaskError, is_ci, programs, setup, sources, target_dir};
 const TEST_FEATURES: [&str; 6] = ["sim", "mutants", "next", "failpoints", "test-support", "test-util"];
 
 /// Checks that each source file names its licence.
-pub fn licence(root: &Path, _: &Timings) -> Outcome<CheckResult> {
+pub(crate) fn licence(root: &Path, _: &Timings) -> Outcome<CheckResult> {
     let files = sources::tracked(root)?;
     let without = sources::without_licence(root, &files)?;
     for file in &without {
@@ -28,13 +28,13 @@ pub fn licence(root: &Path, _: &Timings) -> Outcome<CheckResult> {
     Ok(CheckResult::one(without.is_empty()))
 }
 
-pub fn fmt(root: &Path, _: &Timings) -> Outcome<CheckResult> {
+pub(crate) fn fmt(root: &Path, _: &Timings) -> Outcome<CheckResult> {
     runner::check(cargo(root, &["fmt", "--all", "--check"]))
 }
 
 /// Checks that no binary is built with planted mistakes, a simulated disk or another test feature. A build of the
 /// whole workspace has the features of every smaller selection.
-pub fn features(root: &Path, _: &Timings) -> Outcome<CheckResult> {
+pub(crate) fn features(root: &Path, _: &Timings) -> Outcome<CheckResult> {
     let of_tests = test_features(root, "--edges=normal,dev")?;
     for control in ["cairn-engine/sim", "cairn-engine/mutants", "cairn-mvcc/mutants", "cairn-core/mutants"] {
         if !of_tests.iter().any(|feature| feature == control) {
@@ -66,7 +66,7 @@ fn test_features(root: &Path, edges: &str) -> Outcome<Vec<String>> {
 }
 
 /// Checks the types of the Python programs under `tools`, and lints them.
-pub fn python(root: &Path, _: &Timings) -> Outcome<CheckResult> {
+pub(crate) fn python(root: &Path, _: &Timings) -> Outcome<CheckResult> {
     let linters = match setup::fixture_path("python-linters") {
         Ok(linters) => linters,
         Err(reason) if is_ci() => return Ok(CheckResult::failed(reason.to_string())),
@@ -83,7 +83,7 @@ pub fn python(root: &Path, _: &Timings) -> Outcome<CheckResult> {
 }
 
 /// Fails at a warning of clippy in any code, or at a dead link in rustdoc.
-pub fn lint(root: &Path, timings: &Timings) -> Outcome<CheckResult> {
+pub(crate) fn lint(root: &Path, timings: &Timings) -> Outcome<CheckResult> {
     // With examples among the targets, the dependencies have the same features as for the tests.
     let product = ["build", "--lib", "--bins", "--examples"];
     let mut result = check_warnings(root, &product, "lint: the product", timings)?;
@@ -94,7 +94,7 @@ pub fn lint(root: &Path, timings: &Timings) -> Outcome<CheckResult> {
 }
 
 /// Packages the library crates, and runs the README's example on them.
-pub fn package(root: &Path, _: &Timings) -> Outcome<CheckResult> {
+pub(crate) fn package(root: &Path, _: &Timings) -> Outcome<CheckResult> {
     let mut script = Command::new("nice");
     script
         .args(["-n19", "tools/package.sh"])
@@ -123,7 +123,7 @@ fn diagnostics(messages: &[Value]) -> BTreeSet<&str> {
 
 /// Tests the lock-free parts of the engine, and the daemon's two schedulers, in many orders of events. This needs a
 /// build of its own, because its configuration differs. Optimising that build would take longer than its tests.
-pub fn loom(root: &Path, timings: &Timings) -> Outcome<CheckResult> {
+pub(crate) fn loom(root: &Path, timings: &Timings) -> Outcome<CheckResult> {
     let mut command = cargo(root, &["test", "--quiet", "--lib"]);
     command.args(["--package=cairn-engine", "--package=cairn-scheduler"]);
     for (package, level) in [("cairn-engine", 0), ("zstd-sys", 0), ("loom", 2)] {

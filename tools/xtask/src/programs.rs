@@ -35,7 +35,7 @@ const SKIP_LINTS: &str = "CAIRN_SKIP_LINTS";
 
 /// The tests that share a process.
 #[derive(Clone)]
-pub struct Suite {
+pub(crate) struct Suite {
     /// The folder of its package, from the top of the repository.
     pub folder: String,
     pub package: String,
@@ -48,7 +48,7 @@ pub struct Suite {
 }
 
 /// Environment variables that name binaries.
-pub type Variables = Vec<(&'static str, PathBuf)>;
+pub(crate) type Variables = Vec<(&'static str, PathBuf)>;
 
 /// A binary that Cargo has built.
 struct Artifact {
@@ -65,7 +65,7 @@ struct Artifact {
 impl Suite {
     /// Returns the command that runs these of its tests. It names each in full, because the filter `auth::` would also
     /// match an inner module of that name. It ends them after `time_limit`.
-    pub fn command(&self, root: &Path, tests: &[&str], time_limit: Duration) -> Command {
+    pub(crate) fn command(&self, root: &Path, tests: &[&str], time_limit: Duration) -> Command {
         assert!(!tests.is_empty(), "libtest takes no filter for all tests");
         let dir = root.join(&self.folder);
         let mut command = Command::new("timeout");
@@ -79,19 +79,19 @@ impl Suite {
 
 /// Makes a `cargo` command that compiles Cairn's own crates with `.ci/compile`. Cargo shares none of those crates
 /// between builds with and without it.
-pub fn cargo_with_lints(root: &Path, args: &[&str]) -> Command {
+pub(crate) fn cargo_with_lints(root: &Path, args: &[&str]) -> Command {
     let mut command = cargo(root, args);
     command.env("RUSTC_WORKSPACE_WRAPPER", root.join(".ci/compile")).env_remove(SKIP_LINTS);
     command
 }
 
 /// Builds what `cargo test` builds.
-pub fn first_tier(root: &Path, timings: &Timings) -> Outcome<Vec<Suite>> {
+pub(crate) fn first_tier(root: &Path, timings: &Timings) -> Outcome<Vec<Suite>> {
     suites_in(root, &build("`cargo test`", cargo_with_lints(root, &["test", "--no-run"]), timings)?)
 }
 
 /// Builds all tests, and the tools in the same profile.
-pub fn suites(root: &Path, timings: &Timings) -> Outcome<(Vec<Suite>, Variables)> {
+pub(crate) fn suites(root: &Path, timings: &Timings) -> Outcome<(Vec<Suite>, Variables)> {
     // Unlike `--tests`, these flags also select the targets that have `test = false`.
     let command = cargo_with_lints(root, &["test", "--no-run", "--lib", "--test=*"]);
     let tests = build("the other tests", command, timings)?;
@@ -131,12 +131,12 @@ fn suites_in(root: &Path, built: &[Artifact]) -> Outcome<Vec<Suite>> {
 }
 
 /// Builds the release daemon.
-pub fn release_daemon(root: &Path, timings: &Timings) -> Outcome<(&'static str, PathBuf)> {
+pub(crate) fn release_daemon(root: &Path, timings: &Timings) -> Outcome<(&'static str, PathBuf)> {
     unless_set("CAIRN_BIN", || release_binary(root, "cairn", timings))
 }
 
 /// Builds the tools as a release has them.
-pub fn release_tools(root: &Path, timings: &Timings) -> Outcome<Variables> {
+pub(crate) fn release_tools(root: &Path, timings: &Timings) -> Outcome<Variables> {
     TOOLS
         .iter()
         .map(|(variable, name)| unless_set(variable, || release_binary(root, name, timings)))
@@ -144,7 +144,7 @@ pub fn release_tools(root: &Path, timings: &Timings) -> Outcome<Variables> {
 }
 
 /// Builds the daemon with failpoints and a model of the next version.
-pub fn next_daemon(root: &Path, timings: &Timings) -> Outcome<(&'static str, PathBuf)> {
+pub(crate) fn next_daemon(root: &Path, timings: &Timings) -> Outcome<(&'static str, PathBuf)> {
     let mut command = cargo_with_lints(root, &["build", "--bin=cairn", WITH_FEATURES_OF_TESTS]);
     command.arg("--features=cairn/next,cairn/failpoints");
     // The weekly run lints these features.
@@ -158,19 +158,19 @@ pub fn next_daemon(root: &Path, timings: &Timings) -> Outcome<(&'static str, Pat
 }
 
 /// Builds the comparison with other storage engines, which has a workspace of its own.
-pub fn rivals(root: &Path, timings: &Timings) -> Outcome<(&'static str, PathBuf)> {
+pub(crate) fn rivals(root: &Path, timings: &Timings) -> Outcome<(&'static str, PathBuf)> {
     let mut command = cargo(root, &["build", "--release", "--locked", "--target-dir=target/rivals/build"]);
     command.arg("--manifest-path=benches/rivals/peers/Cargo.toml");
     unless_set("CAIRN_RIVALS_BIN", || file_of(&build("the rivals", command, timings)?, "cairn-rivals-peers"))
 }
 
 /// Makes a build put its binaries into a directory of their own. It still shares all compiled crates.
-pub fn set_output(command: &mut Command, name: &str) {
+pub(crate) fn set_output(command: &mut Command, name: &str) {
     command.env("CARGO_BUILD_BUILD_DIR", target_dir()).arg("--target-dir").arg(target_dir().join(name));
 }
 
 /// Returns the user's value of an environment variable, or else builds what it must name.
-pub fn unless_set(
+pub(crate) fn unless_set(
     variable: &'static str,
     build: impl FnOnce() -> Outcome<PathBuf>,
 ) -> Outcome<(&'static str, PathBuf)> {
@@ -188,7 +188,11 @@ fn release_binary(root: &Path, name: &str, timings: &Timings) -> Outcome<PathBuf
 }
 
 /// Runs a command of Cargo that prints JSON, and returns its exit status and its messages.
-pub fn run_cargo(step: &str, mut command: Command, timings: &Timings) -> Outcome<(ExitStatus, Vec<Value>)> {
+pub(crate) fn run_cargo(
+    step: &str,
+    mut command: Command,
+    timings: &Timings,
+) -> Outcome<(ExitStatus, Vec<Value>)> {
     let begin = Instant::now();
     let mut child = command.stdout(Stdio::piped()).spawn().map_err(|e| TaskError::failed("cargo", e))?;
     let output = io::read_to_string(child.stdout.take().expect("stdout is piped"));

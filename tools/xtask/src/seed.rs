@@ -15,7 +15,7 @@ pub(crate) struct RunSeed(u64);
 
 impl RunSeed {
     /// Prints and returns the seed that the user has set, or else the first 32 bits of the commit.
-    pub fn choose() -> Outcome<RunSeed> {
+    pub(crate) fn choose() -> Outcome<RunSeed> {
         let seed = match std::env::var(RUN_SEED) {
             Ok(given) => given.parse().map_err(|e| TaskError::failed(RUN_SEED, e))?,
             Err(_) => seed_of_commit()?,
@@ -24,7 +24,7 @@ impl RunSeed {
         Ok(RunSeed(seed))
     }
 
-    pub fn apply(self, mut command: Command) -> Command {
+    pub(crate) fn apply(self, mut command: Command) -> Command {
         command.envs([RUN_SEED, "PROPTEST_RNG_SEED"].map(|variable| (variable, self.0.to_string())));
         command
     }

@@ -11,14 +11,14 @@ use std::time::Duration;
 use crate::runner::{CheckResult, TestCounts, TestFailure};
 
 /// A part that has run: its name, its time and its result.
-pub type PartResult = (&'static str, Duration, CheckResult);
+pub(crate) type PartResult = (&'static str, Duration, CheckResult);
 
 /// Some CI systems show 25 lines. The list of failures gets those between its heading and the sum.
 const FAILURE_LINES_MAX: usize = 23;
 const LINE_CHARS_MAX: usize = 300;
 
 /// Returns the text, and the counts of all parts together.
-pub fn summarize(parts: Vec<PartResult>) -> (String, TestCounts) {
+pub(crate) fn summarize(parts: Vec<PartResult>) -> (String, TestCounts) {
     let mut sum = CheckResult::default();
     let mut part_lines = Vec::new();
     for (name, took, mut result) in parts {

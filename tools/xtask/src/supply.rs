@@ -14,7 +14,7 @@ use crate::timings::Timings;
 use crate::{Outcome, setup};
 
 /// Runs the part `supply` of `cargo xtask test`.
-pub fn run(root: &Path, _: &Timings) -> Outcome<CheckResult> {
+pub(crate) fn run(root: &Path, _: &Timings) -> Outcome<CheckResult> {
     if !setup::is_installed("cargo-deny") {
         return Ok(CheckResult::skipped("supply: cargo-deny is missing"));
     }

@@ -17,17 +17,17 @@ const FULL_ONLY: &str = "only `cargo xtask full` runs it";
 
 /// The first command that runs a test.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Tier {
+pub(crate) enum Tier {
     CargoTest,
     XtaskTest,
     XtaskFull,
 }
 
 /// The tier of each test, by its full name.
-pub type Tests = BTreeMap<String, Tier>;
+pub(crate) type Tests = BTreeMap<String, Tier>;
 
 /// Lists the tests of a binary. `is_default` is false for a target with `test = false`, which `cargo test` leaves out.
-pub fn list(binary: &Path, is_default: bool) -> Outcome<Tests> {
+pub(crate) fn list(binary: &Path, is_default: bool) -> Outcome<Tests> {
     let all = output_of(binary, &["--list", "--format=terse"])?;
     let ignored = output_of(binary, &["--list", "--format=terse", "--ignored"])?;
     let mut selection = Vec::from_iter(names_in(&ignored));

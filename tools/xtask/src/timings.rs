@@ -20,22 +20,22 @@ const WALL_TIME_MIN: Duration = Duration::from_secs(10);
 
 /// The time that one command took.
 #[derive(Clone, Copy, Debug)]
-pub struct StepTime {
+pub(crate) struct StepTime {
     wall: Duration,
     cpu: Option<Duration>,
 }
 
 /// The steps of a run. Several threads add to it.
 #[derive(Default)]
-pub struct Timings(Mutex<Vec<(String, StepTime)>>);
+pub(crate) struct Timings(Mutex<Vec<(String, StepTime)>>);
 
 impl Timings {
-    pub fn record(&self, step: &str, timing: StepTime) {
+    pub(crate) fn record(&self, step: &str, timing: StepTime) {
         self.0.lock().push((step.to_owned(), timing));
     }
 
     /// Formats the slowest steps, and the sum for a run that took `wall`.
-    pub fn table(&self, wall: Duration) -> String {
+    pub(crate) fn table(&self, wall: Duration) -> String {
         let mut steps = self.0.lock().clone();
         let sum = StepTime { wall, cpu: steps.iter().map(|(_, timing)| timing.cpu).sum() };
         steps.retain(|(_, timing)| timing.wall >= WALL_TIME_MIN);
@@ -48,7 +48,7 @@ impl Timings {
 }
 
 /// Waits for a command that started at `begin`.
-pub fn wait(mut child: Child, begin: Instant) -> io::Result<(ExitStatus, StepTime)> {
+pub(crate) fn wait(mut child: Child, begin: Instant) -> io::Result<(ExitStatus, StepTime)> {
     // Linux keeps the times of a process that has ended until its parent takes the exit status.
     waitid(WaitId::Pid(Pid::from_child(&child)), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT)?;
     let cpu = fs::read_to_string(format!("/proc/{}/stat", child.id())).ok().and_then(|stat| cpu_time(&stat));

@@ -15,8 +15,8 @@ use crate::error::{BenchError, Result};
 use crate::flags::{RunArgs, WarmupArgs, seconds_from, within};
 use crate::server::ServerSpec;
 
-pub const NODES_MAX: u64 = 10_000_000;
-pub const OBJECTS_MAX: u64 = 1_000_000_000;
+pub(crate) const NODES_MAX: u64 = 10_000_000;
+pub(crate) const OBJECTS_MAX: u64 = 1_000_000_000;
 const PERIOD_MIN: Duration = Duration::from_millis(100);
 const PERIOD_MAX: Duration = Duration::from_secs(24 * 3600);
 
@@ -41,7 +41,7 @@ Examples:
 
 #[derive(Args)]
 #[command(after_help = NOTES)]
-pub struct KubernetesArgs {
+pub(crate) struct KubernetesArgs {
     /// Kubernetes nodes to simulate
     #[arg(long, value_name = "N", default_value = "5000", value_parser = within(1..=NODES_MAX))]
     pub nodes: u64,
@@ -100,11 +100,11 @@ pub struct KubernetesArgs {
 }
 
 impl KubernetesArgs {
-    pub fn length(&self) -> Duration {
+    pub(crate) fn length(&self) -> Duration {
         self.seconds.unwrap_or(Duration::from_secs(if self.search { 5 } else { 60 }))
     }
 
-    pub fn search_end(&self) -> u64 {
+    pub(crate) fn search_end(&self) -> u64 {
         self.nodes_max.unwrap_or(1_000_000)
     }
 }

@@ -28,7 +28,7 @@ const KEY_STRIDE: u128 = 2_654_435_761;
 
 /// The writes of a resource in one load.
 #[derive(Default)]
-pub struct WriteLedger {
+pub(crate) struct WriteLedger {
     pub started: u64,
     pub acknowledged: u64,
     /// The highest acknowledged revision.
@@ -37,7 +37,7 @@ pub struct WriteLedger {
     pub changes: Option<Vec<KeyChange>>,
 }
 
-pub struct ResourceCache {
+pub(crate) struct ResourceCache {
     pub resource: KubeResource,
     pub ledger: RefCell<WriteLedger>,
     /// The mod revision of each key, by its index. Zero for a deleted key.
@@ -48,7 +48,7 @@ pub struct ResourceCache {
 
 impl ResourceCache {
     /// Fails if the listing lacks a key of the resource.
-    pub fn new(resource: KubeResource, listing: &KeyListing) -> Result<ResourceCache> {
+    pub(crate) fn new(resource: KubeResource, listing: &KeyListing) -> Result<ResourceCache> {
         let revision = |index| {
             listing.mod_revision(KeyId::of(index)).map(Cell::new).ok_or(BenchError::MissingKey(resource.name))
         };
@@ -62,7 +62,7 @@ impl ResourceCache {
     }
 
     /// Makes the next write.
-    pub async fn write(&self, client: &StorageClient) -> Result {
+    pub(crate) async fn write(&self, client: &StorageClient) -> Result {
         let number = self.next_write.get();
         self.next_write.set(number + 1);
         self.ledger.borrow_mut().started += 1;
@@ -95,7 +95,7 @@ impl ResourceCache {
     }
 
     /// Makes a linearizable get of the key that `number` draws.
-    pub async fn get(&self, client: &StorageClient, number: u64) -> Result {
+    pub(crate) async fn get(&self, client: &StorageClient, number: u64) -> Result {
         let key = self.resource.key(scatter(number) % self.resource.keys);
         let frame = encode_frame(&RangeRequest { key, ..Default::default() });
         let must_exist = self.resource.lifecycle == Lifecycle::Permanent;

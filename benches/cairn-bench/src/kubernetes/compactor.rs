@@ -26,7 +26,7 @@ const COMPACTION_TIMEOUT: Duration = Duration::from_secs(3600);
 const WRITERS: usize = 64;
 
 #[derive(Serialize)]
-pub struct CompactionRecord {
+pub(crate) struct CompactionRecord {
     /// When it began, in the measured time.
     pub at_s: f64,
     pub revision: i64,
@@ -36,7 +36,7 @@ pub struct CompactionRecord {
 }
 
 /// Compacts once in each period, to the revision of the period before. Returns only if the store is out of reach.
-pub async fn compact_periodically(
+pub(crate) async fn compact_periodically(
     endpoints: &[Endpoint],
     period: Duration,
     records: &RefCell<Vec<CompactionRecord>>,
@@ -73,7 +73,7 @@ async fn compact(client: &StorageClient, revision: i64) -> Result {
 }
 
 #[derive(Serialize)]
-pub struct CompactionCost {
+pub(crate) struct CompactionCost {
     pub before_per_second: f64,
     pub during_per_second: f64,
     /// The share of the write rate that the compaction takes while it runs.
@@ -84,7 +84,7 @@ pub struct CompactionCost {
 }
 
 /// Measures puts of leases for a window, and then for as long as a compaction of all history takes.
-pub async fn measure_cost(target: &LoadTarget, leases: KubeResource) -> Result<CompactionCost> {
+pub(crate) async fn measure_cost(target: &LoadTarget, leases: KubeResource) -> Result<CompactionCost> {
     let put_leases = async |stop: StopCondition<'_>| {
         let puts = target.drive(WRITERS, stop, async |client, number| {
             let put = leases.put_request(scatter(number) % leases.keys, number);

@@ -24,14 +24,14 @@ const BATCH_BYTES_MAX: u64 = 1 << 20;
 const BATCHES_IN_FLIGHT: usize = 8;
 const BATCHES_PER_NOTE: u64 = 64;
 
-pub struct StoreFiller<'a> {
+pub(crate) struct StoreFiller<'a> {
     pub client: &'a StorageClient,
     pub progress: &'a ProgressLine,
 }
 
 impl StoreFiller<'_> {
     /// Creates the objects that the store lacks, and returns their number.
-    pub async fn complete(&self, resource: KubeResource) -> Result<u64> {
+    pub(crate) async fn complete(&self, resource: KubeResource) -> Result<u64> {
         // Each fill takes the first indexes, so a store with enough keys has all of these.
         match self.client.count(resource).await?.count {
             count if count >= resource.keys => Ok(0),
@@ -40,7 +40,7 @@ impl StoreFiller<'_> {
     }
 
     /// Creates the objects that a listing lacks, and returns their number.
-    pub async fn create_missing(&self, resource: KubeResource, listing: &KeyListing) -> Result<u64> {
+    pub(crate) async fn create_missing(&self, resource: KubeResource, listing: &KeyListing) -> Result<u64> {
         let missing: Vec<u64> =
             (0..resource.keys).filter(|&index| listing.mod_revision(KeyId::of(index)).is_none()).collect();
         self.put(resource, missing.len() as u64, &|number| (missing[number as usize], 0)).await?;
@@ -48,7 +48,7 @@ impl StoreFiller<'_> {
     }
 
     /// Rewrites objects until their old values have `bytes`. The old values lie scattered among the live ones.
-    pub async fn add_history(&self, resource: KubeResource, bytes: u64) -> Result {
+    pub(crate) async fn add_history(&self, resource: KubeResource, bytes: u64) -> Result {
         let batch = batch_puts(resource);
         // A transaction must not put a key twice, so each of its puts draws from another part of the keys.
         let index = |number| number % batch + batch * (scatter(number) % (resource.keys / batch));

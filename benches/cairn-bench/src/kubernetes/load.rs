@@ -38,7 +38,7 @@ const DELIVERY_MAX: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 #[derive(Clone, Copy)]
-pub struct LoadOptions {
+pub(crate) struct LoadOptions {
     pub timeout: Duration,
     /// Whether each API server first lists each resource with its values.
     pub lists: bool,
@@ -53,20 +53,20 @@ impl Default for LoadOptions {
 }
 
 /// A cluster whose objects are in a store. It can send any number of loads, one after the other.
-pub struct KubeCluster {
+pub(crate) struct KubeCluster {
     model: LoadModel,
     caches: Vec<ResourceCache>,
 }
 
 impl KubeCluster {
     /// Takes a cache for each resource of the model, in its order.
-    pub fn new(model: LoadModel, caches: Vec<ResourceCache>) -> KubeCluster {
+    pub(crate) fn new(model: LoadModel, caches: Vec<ResourceCache>) -> KubeCluster {
         assert_eq!(caches.len(), model.resources.len(), "each resource has a cache");
         KubeCluster { model, caches }
     }
 
     /// Creates the objects that the store lacks, and reads the revisions of all.
-    pub async fn prepare(
+    pub(crate) async fn prepare(
         endpoints: &[Endpoint],
         model: LoadModel,
         progress: &ProgressLine,
@@ -85,12 +85,12 @@ impl KubeCluster {
         Ok(KubeCluster::new(model, caches))
     }
 
-    pub fn schedule(&self) -> impl Iterator<Item = (Duration, KubeRequest)> {
+    pub(crate) fn schedule(&self) -> impl Iterator<Item = (Duration, KubeRequest)> {
         self.model.schedule()
     }
 
     /// Makes one request of the schedule. `number` is its place there.
-    pub async fn send(&self, client: &StorageClient, request: KubeRequest, number: u64) -> Result {
+    pub(crate) async fn send(&self, client: &StorageClient, request: KubeRequest, number: u64) -> Result {
         match request {
             KubeRequest::Write(at) => self.caches[at].write(client).await,
             KubeRequest::Get(at) => self.caches[at].get(client, number).await,
@@ -98,12 +98,12 @@ impl KubeCluster {
     }
 
     /// Returns how many writes of the resource at this place were acknowledged.
-    pub fn acknowledged(&self, resource: usize) -> u64 {
+    pub(crate) fn acknowledged(&self, resource: usize) -> u64 {
         self.caches[resource].ledger.borrow().acknowledged
     }
 
     /// Sends the load. The measured time begins after the target's warm-up, and is the time that `work` takes.
-    pub async fn run<T>(
+    pub(crate) async fn run<T>(
         &self,
         target: &LoadTarget,
         options: LoadOptions,

@@ -5,16 +5,16 @@
 //! Holds     nothing is written to a store whose resources hold keys that the bench has not made.
 //! Never     compares servers.
 
-pub mod cache;
-pub mod fill;
-pub mod load;
-pub mod model;
-pub mod recorder;
-pub mod report;
-pub mod samples;
-pub mod schedule;
-pub mod storage_client;
-pub mod usage;
+pub(crate) mod cache;
+pub(crate) mod fill;
+pub(crate) mod load;
+pub(crate) mod model;
+pub(crate) mod recorder;
+pub(crate) mod report;
+pub(crate) mod samples;
+pub(crate) mod schedule;
+pub(crate) mod storage_client;
+pub(crate) mod usage;
 
 mod args;
 mod compactor;
@@ -37,7 +37,7 @@ use crate::error::{BenchError, ErrorContext as _, Result};
 use crate::process;
 use crate::progress::ProgressLine;
 use crate::server::QUOTA_FLAG;
-pub use args::{KubernetesArgs, OBJECTS_MAX};
+pub(crate) use args::{KubernetesArgs, OBJECTS_MAX};
 use fill::StoreFiller;
 use load::{KubeCluster, LoadOptions};
 use model::{KubeResource, LoadModel};
@@ -46,7 +46,7 @@ use report::{FillReport, KubernetesReport, LoadReport};
 use storage_client::StorageClient;
 
 /// Measures and prints. Returns true if no request and no check failed.
-pub async fn run(args: &KubernetesArgs) -> Result<bool> {
+pub(crate) async fn run(args: &KubernetesArgs) -> Result<bool> {
     // From here on, the signal no longer ends the process.
     let stop = signal(SignalKind::user_defined1()).context("signals")?;
     let (servers, target) = start_or_find_members(args).boxed_local().await?;

@@ -14,8 +14,8 @@ use super::samples::Samples;
 use crate::error::{BenchError, Result};
 use crate::request::scatter;
 
-pub const LEASE_BYTES: usize = 870;
-pub const OBJECT_BYTES: usize = 4000;
+pub(crate) const LEASE_BYTES: usize = 870;
+pub(crate) const OBJECT_BYTES: usize = 4000;
 const STATUS_BYTES_MIN: usize = 10_000;
 const STATUS_BYTES_MAX: usize = 55_000;
 const POD_BYTES: usize = 10_000;
@@ -38,7 +38,7 @@ const KEY_DIGITS: usize = 16;
 
 /// How the objects of a resource come and go.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Lifecycle {
+pub(crate) enum Lifecycle {
     /// Each write updates an object.
     Permanent,
     /// Some writes delete an object, and the next write of its key creates it again.
@@ -49,7 +49,7 @@ pub enum Lifecycle {
 
 /// The pairs under `/registry/NAME/`.
 #[derive(Clone, Copy)]
-pub struct KubeResource {
+pub(crate) struct KubeResource {
     pub name: &'static str,
     /// The objects that exist before the load.
     pub keys: u64,
@@ -63,7 +63,7 @@ pub struct KubeResource {
 }
 
 impl KubeResource {
-    pub fn new(name: &'static str, keys: u64, value_bytes: usize) -> KubeResource {
+    pub(crate) fn new(name: &'static str, keys: u64, value_bytes: usize) -> KubeResource {
         KubeResource {
             name,
             keys,
@@ -75,40 +75,40 @@ impl KubeResource {
         }
     }
 
-    pub fn with_samples(self, samples: Option<&'static Samples>) -> KubeResource {
+    pub(crate) fn with_samples(self, samples: Option<&'static Samples>) -> KubeResource {
         KubeResource { samples, ..self }
     }
 
-    pub fn leases(nodes: u64) -> KubeResource {
+    pub(crate) fn leases(nodes: u64) -> KubeResource {
         KubeResource::new("leases", nodes, LEASE_BYTES)
     }
 
     /// Returns the resource that gives a store its size.
-    pub fn objects(keys: u64) -> KubeResource {
+    pub(crate) fn objects(keys: u64) -> KubeResource {
         KubeResource::new("objects", keys, OBJECT_BYTES)
     }
 
     /// Returns the least size of all values.
-    pub fn bytes(self) -> u64 {
+    pub(crate) fn bytes(self) -> u64 {
         self.keys * self.value_bytes_min as u64
     }
 
-    pub fn list_request(self) -> RangeRequest {
+    pub(crate) fn list_request(self) -> RangeRequest {
         let [key, range_end] = ['/', '0'].map(|last| format!("/registry/{}{last}", self.name).into());
         RangeRequest { key, range_end, ..Default::default() }
     }
 
-    pub fn watch_request(self) -> WatchCreateRequest {
+    pub(crate) fn watch_request(self) -> WatchCreateRequest {
         let RangeRequest { key, range_end, .. } = self.list_request();
         WatchCreateRequest { key, range_end, prev_kv: true, ..Default::default() }
     }
 
-    pub fn key(self, index: u64) -> Bytes {
+    pub(crate) fn key(self, index: u64) -> Bytes {
         format!("/registry/{}/{:0KEY_DIGITS$x}", self.name, KeyId::of(index).0).into()
     }
 
     /// Returns a put of an object. Its size depends on `index` alone, and its bytes on `version` too.
-    pub fn put_request(self, index: u64, version: u64) -> PutRequest {
+    pub(crate) fn put_request(self, index: u64, version: u64) -> PutRequest {
         let sizes = (self.value_bytes_max - self.value_bytes_min) as u64 + 1;
         let bytes = self.value_bytes_min + (scatter(!index) % sizes) as usize;
         let seed = scatter(scatter(index) ^ version);
@@ -120,7 +120,7 @@ impl KubeResource {
     }
 
     /// Returns the number in a key of this resource. Fails for a key that the bench has not made.
-    pub fn key_id(self, key: &[u8]) -> Result<KeyId> {
+    pub(crate) fn key_id(self, key: &[u8]) -> Result<KeyId> {
         let digits = key.get("/registry//".len() + self.name.len()..).filter(|rest| rest.len() == KEY_DIGITS);
         let id = digits.and_then(|digits| u64::from_str_radix(str::from_utf8(digits).ok()?, 16).ok());
         id.map(KeyId).ok_or_else(|| BenchError::ForeignKey(key.escape_ascii().to_string()))
@@ -129,10 +129,10 @@ impl KubeResource {
 
 /// The number with which a key ends. The keys of a resource sort as these numbers do.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct KeyId(u64);
+pub(crate) struct KeyId(u64);
 
 impl KeyId {
-    pub fn of(index: u64) -> KeyId {
+    pub(crate) fn of(index: u64) -> KeyId {
         KeyId(scatter(index))
     }
 }
@@ -153,13 +153,13 @@ fn compressible_value(seed: u64, bytes: usize) -> Bytes {
 
 /// A request, with the place of its resource in [`LoadModel::resources`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum KubeRequest {
+pub(crate) enum KubeRequest {
     Write(usize),
     Get(usize),
 }
 
 impl KubeRequest {
-    pub fn resource(self) -> usize {
+    pub(crate) fn resource(self) -> usize {
         match self {
             KubeRequest::Write(at) | KubeRequest::Get(at) => at,
         }
@@ -168,7 +168,7 @@ impl KubeRequest {
 
 /// The resources of a cluster, and the requests that it sends per second.
 #[derive(Clone)]
-pub struct LoadModel {
+pub(crate) struct LoadModel {
     pub resources: Vec<KubeResource>,
     rates: Vec<(KubeRequest, f64)>,
     /// The requests that come in bursts, with their mean rate.
@@ -177,7 +177,7 @@ pub struct LoadModel {
 
 impl LoadModel {
     /// Returns the load of a whole cluster: leases, statuses, pods with bursts, events and gets.
-    pub fn cluster(nodes: u64) -> LoadModel {
+    pub(crate) fn cluster(nodes: u64) -> LoadModel {
         use KubeRequest::{Get, Write};
         let statuses = KubeResource::new("minions", nodes, STATUS_BYTES_MIN);
         let resources = vec![
@@ -199,26 +199,26 @@ impl LoadModel {
 
     /// Returns a load with the same rates, but without bursts and large values: five updates of leases for each
     /// update and each get of an object.
-    pub fn steady(nodes: u64, leases: KubeResource, objects: KubeResource) -> LoadModel {
+    pub(crate) fn steady(nodes: u64, leases: KubeResource, objects: KubeResource) -> LoadModel {
         use KubeRequest::{Get, Write};
         let rates = [(Write(0), LEASE_RATE), (Write(1), OBJECT_RATE), (Get(1), GET_RATE)];
         let rates = rates.map(|(request, rate)| (request, rate * nodes as f64)).into();
         LoadModel { resources: vec![leases, objects], rates, bursts: None }
     }
 
-    pub fn with_samples(mut self, samples: Option<&'static Samples>) -> LoadModel {
+    pub(crate) fn with_samples(mut self, samples: Option<&'static Samples>) -> LoadModel {
         for resource in &mut self.resources {
             resource.samples = samples;
         }
         self
     }
 
-    pub fn per_second(&self) -> f64 {
+    pub(crate) fn per_second(&self) -> f64 {
         self.rates.iter().chain(&self.bursts).map(|(_, rate)| rate).sum()
     }
 
     /// Returns all requests in order, each with the time after the start at which it is due.
-    pub fn schedule(&self) -> impl Iterator<Item = (Duration, KubeRequest)> {
+    pub(crate) fn schedule(&self) -> impl Iterator<Item = (Duration, KubeRequest)> {
         let mut even = self.even_requests().peekable();
         let mut bursts = self.burst_requests().peekable();
         std::iter::from_fn(move || {

@@ -17,10 +17,10 @@ use crate::measurement::FailureCounts;
 use crate::table::{as_millis, format_short};
 
 /// A server carries a load if the 99th percentile stays under this.
-pub const P99_MAX: Duration = Duration::from_millis(50);
+pub(crate) const P99_MAX: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, Serialize)]
-pub struct LatencySummary {
+pub(crate) struct LatencySummary {
     pub requests: u64,
     pub p50_ms: f64,
     pub p99_ms: f64,
@@ -35,7 +35,7 @@ impl From<&LatencyHistogram> for LatencySummary {
 }
 
 #[derive(Clone, Copy, Serialize)]
-pub struct IntervalSummary {
+pub(crate) struct IntervalSummary {
     pub end_s: f64,
     pub failed: u64,
     #[serde(flatten)]
@@ -43,7 +43,7 @@ pub struct IntervalSummary {
 }
 
 #[derive(Default)]
-pub struct LatencyRecorder {
+pub(crate) struct LatencyRecorder {
     pub writes: LatencyHistogram,
     pub gets: LatencyHistogram,
     pub lateness: LatencyHistogram,
@@ -57,11 +57,11 @@ pub struct LatencyRecorder {
 }
 
 impl LatencyRecorder {
-    pub fn with_intervals(length: Duration) -> LatencyRecorder {
+    pub(crate) fn with_intervals(length: Duration) -> LatencyRecorder {
         LatencyRecorder { interval: Some(length), ..Default::default() }
     }
 
-    pub fn record(&mut self, outcome: RequestOutcome<KubeRequest>, warmup: Duration) {
+    pub(crate) fn record(&mut self, outcome: RequestOutcome<KubeRequest>, warmup: Duration) {
         let RequestOutcome { request, due, lateness, latency, elapsed, result } = outcome;
         if let Some(due) = due.checked_sub(warmup) {
             self.close_intervals(due + elapsed);
@@ -79,14 +79,14 @@ impl LatencyRecorder {
     }
 
     /// Ends the last interval. `length` is that of the measured time.
-    pub fn finish(&mut self, length: Duration) {
+    pub(crate) fn finish(&mut self, length: Duration) {
         let last_end_s = self.intervals.last().map_or(0.0, |interval| interval.end_s);
         if self.interval.is_some() && self.current.count() > 0 {
             self.close_interval(length.as_secs_f64().max(last_end_s));
         }
     }
 
-    pub fn summary(&self) -> LatencySummary {
+    pub(crate) fn summary(&self) -> LatencySummary {
         let mut all = LatencyHistogram::default();
         all.merge(&self.writes);
         all.merge(&self.gets);

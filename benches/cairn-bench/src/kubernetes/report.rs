@@ -24,7 +24,7 @@ const GENERATOR_CORES_MAX: f64 = 0.85;
 const GENERATOR_WARNING: &str = "WARNING: the generator was the limit, so the server may do better";
 
 #[derive(Serialize)]
-pub struct KubernetesReport {
+pub(crate) struct KubernetesReport {
     pub nodes: u64,
     pub members: usize,
     pub seconds: f64,
@@ -35,7 +35,7 @@ pub struct KubernetesReport {
 }
 
 #[derive(Serialize)]
-pub struct FillReport {
+pub(crate) struct FillReport {
     pub objects: u64,
     /// The objects that the store lacked.
     pub written: u64,
@@ -44,7 +44,7 @@ pub struct FillReport {
 }
 
 #[derive(Serialize)]
-pub struct LoadReport {
+pub(crate) struct LoadReport {
     #[serde(flatten)]
     pub latency: LatencySummary,
     #[serde(flatten)]
@@ -66,11 +66,11 @@ pub struct LoadReport {
 
 impl LoadReport {
     /// Returns true if nothing failed and no check found a fault.
-    pub fn is_sound(&self) -> bool {
+    pub(crate) fn is_sound(&self) -> bool {
         self.problems().is_empty()
     }
 
-    pub fn problems(&self) -> Vec<String> {
+    pub(crate) fn problems(&self) -> Vec<String> {
         let failures =
             self.failures.reasons.iter().map(|(reason, count)| format!("{count} failed: {reason}"));
         let compactions = self.compactions.iter().flat_map(|compaction| &compaction.error);
@@ -84,7 +84,7 @@ impl LoadReport {
 }
 
 #[derive(Default, Serialize)]
-pub struct WatchReport {
+pub(crate) struct WatchReport {
     pub watchers: u64,
     pub events: u64,
     pub resumes: u64,
@@ -93,7 +93,7 @@ pub struct WatchReport {
 }
 
 impl WatchReport {
-    pub fn new<'a>(watchers: impl Iterator<Item = &'a ResourceWatcher>) -> WatchReport {
+    pub(crate) fn new<'a>(watchers: impl Iterator<Item = &'a ResourceWatcher>) -> WatchReport {
         let mut report = WatchReport::default();
         for watcher in watchers {
             let seen = watcher.ledger.borrow();
@@ -110,7 +110,7 @@ impl WatchReport {
 
 /// CPU time and wake-ups are those of all members, and memory is the peak of the largest.
 #[derive(Clone, Copy, Serialize)]
-pub struct ServerReport {
+pub(crate) struct ServerReport {
     pub cpu_cores: f64,
     pub cpu_us_per_request: f64,
     pub wakeups_per_request: f64,
@@ -119,7 +119,7 @@ pub struct ServerReport {
 }
 
 impl ServerReport {
-    pub fn new(usage: &WorkUsage, requests: u64) -> Option<ServerReport> {
+    pub(crate) fn new(usage: &WorkUsage, requests: u64) -> Option<ServerReport> {
         let server = usage.server.as_ref()?;
         Some(ServerReport {
             cpu_cores: server.cpu.div_duration_f64(usage.elapsed),
@@ -132,7 +132,7 @@ impl ServerReport {
 }
 
 #[derive(Clone, Copy, Serialize)]
-pub struct GeneratorReport {
+pub(crate) struct GeneratorReport {
     pub cpu_cores: f64,
     /// How long after its time the generator began a request. The latencies include this.
     pub late_p99_ms: f64,
@@ -140,7 +140,7 @@ pub struct GeneratorReport {
 }
 
 impl GeneratorReport {
-    pub fn new(usage: &WorkUsage, lateness: &LatencyHistogram) -> GeneratorReport {
+    pub(crate) fn new(usage: &WorkUsage, lateness: &LatencyHistogram) -> GeneratorReport {
         let cpu_cores = usage.generator_cpu.div_duration_f64(usage.elapsed);
         let late = lateness.quantile(0.99);
         let is_limit = cpu_cores >= GENERATOR_CORES_MAX || late >= P99_MAX / 2;

@@ -23,13 +23,13 @@ const RESOURCES: [&str; 4] = ["leases", "minions", "pods", "events"];
 const ID_BYTES_MIN: usize = 16;
 const DIGITS: &[u8; 16] = b"0123456789abcdef";
 
-pub struct Samples {
+pub(crate) struct Samples {
     by_resource: [SampleText; RESOURCES.len()],
     all: SampleText,
 }
 
 /// Objects, end to end.
-pub struct SampleText {
+pub(crate) struct SampleText {
     bytes: Vec<u8>,
     /// In order.
     ids: Vec<Range<usize>>,
@@ -37,7 +37,7 @@ pub struct SampleText {
 
 impl Samples {
     /// Reads the output of `etcdctl get /registry/ --prefix -w protobuf`. The samples last until the process ends.
-    pub fn read(file: &str) -> Result<&'static Samples> {
+    pub(crate) fn read(file: &str) -> Result<&'static Samples> {
         let bytes = std::fs::read(file).context(Path::new(file).display())?;
         let listed = RangeResponse::decode(Bytes::from(bytes)).map_err(|_| BenchError::NoSamples)?;
         Ok(Box::leak(Box::new(Samples::new(&listed.kvs)?)))
@@ -53,7 +53,7 @@ impl Samples {
     }
 
     /// Returns the objects of a resource, or all objects if it has none.
-    pub fn of(&self, resource: &str) -> &SampleText {
+    pub(crate) fn of(&self, resource: &str) -> &SampleText {
         let own = RESOURCES.iter().position(|name| *name == resource).map(|at| &self.by_resource[at]);
         own.filter(|text| !text.bytes.is_empty()).unwrap_or(&self.all)
     }
@@ -77,7 +77,7 @@ impl SampleText {
         SampleText { bytes, ids }
     }
 
-    pub fn value(&self, seed: u64, len: usize) -> Bytes {
+    pub(crate) fn value(&self, seed: u64, len: usize) -> Bytes {
         let mut random = SplitMix::new(seed);
         let mut value = Vec::with_capacity(len);
         let mut start = random.next_u64() as usize % self.bytes.len();

@@ -20,12 +20,12 @@ use tokio::task::unconstrained;
 use crate::error::{BenchError, ErrorContext as _, Result};
 
 /// A kubelet waits this long for the update of its lease.
-pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The shortest pause. Above 5,000 requests per second, those of one tick leave together.
 const TICK_MIN: Duration = Duration::from_micros(200);
 
 /// How one request ended.
-pub struct RequestOutcome<R> {
+pub(crate) struct RequestOutcome<R> {
     pub request: R,
     /// The time after the start at which it was due.
     pub due: Duration,
@@ -40,7 +40,7 @@ pub struct RequestOutcome<R> {
 
 /// Sends each request when it is due, until the schedule or `stop` ends, and waits for all of them. `send` also gets
 /// the number of the request. The timeout bounds the number of requests that wait.
-pub async fn send_on_schedule<R: Copy>(
+pub(crate) async fn send_on_schedule<R: Copy>(
     schedule: impl Iterator<Item = (Duration, R)>,
     timeout: Duration,
     stop: impl Future<Output = ()>,

@@ -30,7 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// One window.
 #[derive(Serialize)]
-pub struct SearchStep {
+pub(crate) struct SearchStep {
     pub nodes: u64,
     pub passed: bool,
     pub p50_ms: f64,
@@ -41,7 +41,7 @@ pub struct SearchStep {
 }
 
 #[derive(Serialize)]
-pub struct SearchReport {
+pub(crate) struct SearchReport {
     /// The most nodes that passed.
     pub nodes: u64,
     /// Whether the generator was the limit of the least number that failed.
@@ -74,7 +74,7 @@ impl SearchBounds {
 }
 
 /// Searches from `first` nodes on. Prints each window to stderr.
-pub async fn search(
+pub(super) async fn search(
     target: &LoadTarget,
     options: LoadOptions,
     first: u64,

@@ -41,7 +41,7 @@ const LEASE_TTL_S: i64 = 3660;
 
 /// When a client tries again.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum RetryPolicy {
+pub(crate) enum RetryPolicy {
     Never,
     /// After an error that may pass.
     AfterError,
@@ -51,17 +51,17 @@ pub enum RetryPolicy {
 
 /// Counts the connections of a client, so that a late error of an old one does not end the new one.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct ConnectionId(u64);
+pub(crate) struct ConnectionId(u64);
 
 /// The keys of a resource in order, each with its mod revision.
 #[derive(Default)]
-pub struct KeyListing {
+pub(crate) struct KeyListing {
     pub revision: i64,
     pub keys: Vec<(KeyId, i64)>,
 }
 
 impl KeyListing {
-    pub fn mod_revision(&self, id: KeyId) -> Option<i64> {
+    pub(crate) fn mod_revision(&self, id: KeyId) -> Option<i64> {
         self.keys.binary_search_by_key(&id, |(id, _)| *id).ok().map(|at| self.keys[at].1)
     }
 
@@ -82,7 +82,7 @@ struct SharedLease {
     objects: u64,
 }
 
-pub struct StorageClient {
+pub(crate) struct StorageClient {
     endpoints: Vec<Endpoint>,
     policy: RetryPolicy,
     /// The place of the endpoint in use.
@@ -99,7 +99,7 @@ pub struct StorageClient {
 
 impl StorageClient {
     /// Returns a client that connects at its first call, to the endpoint at `first` or to one after it.
-    pub fn new(endpoints: &[Endpoint], first: usize, policy: RetryPolicy) -> StorageClient {
+    pub(crate) fn new(endpoints: &[Endpoint], first: usize, policy: RetryPolicy) -> StorageClient {
         StorageClient {
             endpoints: endpoints.to_vec(),
             policy,
@@ -114,12 +114,12 @@ impl StorageClient {
     }
 
     /// Returns a client for work that is not measured.
-    pub fn patient(endpoints: &[Endpoint]) -> StorageClient {
+    pub(crate) fn patient(endpoints: &[Endpoint]) -> StorageClient {
         StorageClient::new(endpoints, 0, RetryPolicy::AfterError)
     }
 
     /// Makes a call, and repeats it as the policy says.
-    pub async fn call(&self, path: &'static str, frame: Bytes) -> Result<Bytes> {
+    pub(crate) async fn call(&self, path: &'static str, frame: Bytes) -> Result<Bytes> {
         loop {
             if let Some(since) = self.unanswered_since.get() {
                 self.leave_member_if_idle(since, SILENCE_MAX);
@@ -137,25 +137,25 @@ impl StorageClient {
     }
 
     /// Makes a call that is not measured, in a bounded time.
-    pub async fn request(&self, path: &'static str, request: &impl Message) -> Result<Bytes> {
+    pub(crate) async fn request(&self, path: &'static str, request: &impl Message) -> Result<Bytes> {
         within_step(self.call(path, encode_frame(request)).boxed_local()).await?
     }
 
     /// Returns the number of a resource's keys, and the revision of the store.
-    pub async fn count(&self, resource: KubeResource) -> Result<KvSummary> {
+    pub(crate) async fn count(&self, resource: KubeResource) -> Result<KvSummary> {
         let request = RangeRequest { count_only: true, ..resource.list_request() };
         Ok(response::read_range(&self.request(Operation::Count.path(), &request).await?)?)
     }
 
     /// Returns the revision of the store.
-    pub async fn revision(&self) -> Result<i64> {
+    pub(crate) async fn revision(&self) -> Result<i64> {
         let request = RangeRequest { key: Bytes::from_static(b"/registry"), ..Default::default() };
         let body = self.request(Operation::Get.path(), &request).await?;
         Ok(response::read_range(&body)?.revision.cast_signed())
     }
 
     /// Lists a resource by RangeStream, or in pages if the server lacks that call.
-    pub async fn list(&self, resource: KubeResource, keys_only: bool) -> Result<KeyListing> {
+    pub(crate) async fn list(&self, resource: KubeResource, keys_only: bool) -> Result<KeyListing> {
         let request = RangeRequest { keys_only, ..resource.list_request() };
         let mut attempts = 1;
         loop {
@@ -174,7 +174,7 @@ impl StorageClient {
     }
 
     /// Returns the lease for one more event.
-    pub async fn shared_lease(&self) -> Result<i64> {
+    pub(crate) async fn shared_lease(&self) -> Result<i64> {
         let mut shared = self.lease.lock().await;
         if let Some(lease) = shared.as_mut()
             && lease.objects < LEASE_OBJECTS_MAX
@@ -191,14 +191,14 @@ impl StorageClient {
     }
 
     /// Returns a caller on the current connection.
-    pub async fn caller(&self, path: &'static str) -> Result<(RpcCaller, ConnectionId)> {
+    pub(crate) async fn caller(&self, path: &'static str) -> Result<(RpcCaller, ConnectionId)> {
         let caller = self.connection().await?.caller(path);
         Ok((caller, ConnectionId(self.failovers.get())))
     }
 
     /// Returns the current connection. Without one, it tries the endpoints in turn. A connection that the client has
     /// left stays open until the result is dropped.
-    pub async fn connection(&self) -> Result<Rc<Connection>> {
+    pub(crate) async fn connection(&self) -> Result<Rc<Connection>> {
         loop {
             if let Some(connection) = self.connection.borrow().clone() {
                 return Ok(connection);
@@ -207,7 +207,7 @@ impl StorageClient {
         }
     }
 
-    pub fn may_retry(&self, error: &CallError) -> bool {
+    pub(crate) fn may_retry(&self, error: &CallError) -> bool {
         let may_pass = match error.code() {
             Some(Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown) => true,
             // A full store has this code too.
@@ -218,7 +218,7 @@ impl StorageClient {
     }
 
     /// Leaves the connection of a failed call if it is of no more use, and waits a moment.
-    pub async fn prepare_retry(&self, error: &CallError, connection: ConnectionId) {
+    pub(crate) async fn prepare_retry(&self, error: &CallError, connection: ConnectionId) {
         if needs_other_member(error) && connection == ConnectionId(self.failovers.get()) {
             self.leave_member();
         }
@@ -227,7 +227,7 @@ impl StorageClient {
     }
 
     /// Moves to the next member if this one has been silent since `start` for `limit`, and the policy allows it.
-    pub fn leave_member_if_idle(&self, start: Instant, limit: Duration) {
+    pub(crate) fn leave_member_if_idle(&self, start: Instant, limit: Duration) {
         let may_leave = self.policy == RetryPolicy::AfterSilence && self.endpoints.len() > 1;
         if may_leave && self.connection.borrow().as_ref().is_some_and(|open| open.is_idle(start, limit)) {
             self.leave_member();

@@ -14,14 +14,14 @@ use crate::process;
 /// A sample stops the generator for about a millisecond.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 
-pub struct WorkUsage {
+pub(crate) struct WorkUsage {
     pub elapsed: Duration,
     pub generator_cpu: Duration,
     /// `None` if no process could be read.
     pub server: Option<ServerUsage>,
 }
 
-pub struct ServerUsage {
+pub(crate) struct ServerUsage {
     pub cpu: Duration,
     /// The voluntary context switches of all threads.
     pub wakeups: u64,
@@ -67,7 +67,7 @@ impl ProcessSamples {
 }
 
 /// Does some work, and also returns what the processes used meanwhile.
-pub async fn with_usage<T>(pids: &[u32], work: impl Future<Output = T>) -> (T, WorkUsage) {
+pub(crate) async fn with_usage<T>(pids: &[u32], work: impl Future<Output = T>) -> (T, WorkUsage) {
     let devices: Option<BTreeSet<BlockDevice>> =
         pids.iter().map(|&pid| BlockDevice::of_process(pid)).collect();
     let written = || devices.as_ref()?.iter().map(BlockDevice::written_bytes).sum::<Option<u64>>();

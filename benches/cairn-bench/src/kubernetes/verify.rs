@@ -14,14 +14,14 @@ use super::storage_client::KeyListing;
 
 /// One write, as a writer or a watcher saw it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct KeyChange {
+pub(crate) struct KeyChange {
     pub revision: i64,
     pub id: KeyId,
     pub is_deletion: bool,
 }
 
 #[derive(Default, PartialEq, Eq, Debug, Serialize)]
-pub struct VerifyReport {
+pub(crate) struct VerifyReport {
     pub acknowledged: u64,
     /// The writes without an acknowledgement.
     pub unknown: u64,
@@ -35,7 +35,12 @@ pub struct VerifyReport {
 
 impl VerifyReport {
     /// Adds one resource: its acknowledged writes, the events of each watcher, and the keys of each member.
-    pub fn add(&mut self, writes: &[KeyChange], mut watchers: Vec<Vec<KeyChange>>, members: &[KeyListing]) {
+    pub(crate) fn add(
+        &mut self,
+        writes: &[KeyChange],
+        mut watchers: Vec<Vec<KeyChange>>,
+        members: &[KeyListing],
+    ) {
         for events in &mut watchers {
             let count = events.len();
             events.sort_unstable();

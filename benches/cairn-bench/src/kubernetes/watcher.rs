@@ -30,7 +30,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// What a watcher has seen.
 #[derive(Default)]
-pub struct WatchLedger {
+pub(crate) struct WatchLedger {
     pub is_created: bool,
     /// It has all events up to this revision.
     pub revision: i64,
@@ -78,7 +78,7 @@ impl WatchLedger {
     }
 }
 
-pub struct ResourceWatcher {
+pub(crate) struct ResourceWatcher {
     pub resource: KubeResource,
     /// The requests of the resource share its connection.
     pub client: StorageClient,
@@ -87,7 +87,7 @@ pub struct ResourceWatcher {
 
 impl ResourceWatcher {
     /// Watches until an error that no retry fixes, and records it as a fault.
-    pub async fn run(&self) {
+    pub(crate) async fn run(&self) {
         let error = loop {
             let (caller, connection) = match self.client.caller("/etcdserverpb.Watch/Watch").await {
                 Ok(connected) => connected,

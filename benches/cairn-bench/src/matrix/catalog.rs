@@ -14,7 +14,7 @@ use WorkloadGroup::{
 
 /// Workloads that share a server.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum WorkloadGroup {
+pub(super) enum WorkloadGroup {
     Writes,
     Reads,
     Lists,
@@ -30,7 +30,7 @@ pub enum WorkloadGroup {
 }
 
 impl WorkloadGroup {
-    pub fn name(self) -> &'static str {
+    pub(super) fn name(self) -> &'static str {
         match self {
             WorkloadGroup::Writes => "writes",
             WorkloadGroup::Reads => "reads",
@@ -47,14 +47,14 @@ impl WorkloadGroup {
         }
     }
 
-    pub fn has_floods(self) -> bool {
+    pub(crate) fn has_floods(self) -> bool {
         matches!(self, WorkloadGroup::Floods | WorkloadGroup::ClusterFloods)
     }
 }
 
 /// The goal of a metric.
 #[derive(Clone, Copy)]
-pub enum MetricGoal {
+pub(super) enum MetricGoal {
     /// The metric has no goal.
     NoGoal,
     /// This ratio to the other server, or a better one.
@@ -63,7 +63,7 @@ pub enum MetricGoal {
     Limit(f64),
 }
 
-pub struct Workload {
+pub(super) struct Workload {
     pub group: WorkloadGroup,
     pub name: &'static str,
     pub description: &'static str,
@@ -107,7 +107,7 @@ const fn flood_metrics(rate: Metric) -> [(Metric, MetricGoal); 6] {
     ]
 }
 
-pub static WORKLOADS: &[Workload] = &[
+pub(crate) static WORKLOADS: &[Workload] = &[
     row(Writes, "put-1", "puts of 256 B, 1 client", &[(P50, Ratio(0.5)), (P99, Ratio(0.5))]),
     row(Writes, "put-64", "the same, 64 clients", &[(Rate, Ratio(3.0)), (Cpu, Ratio(0.15))]),
     row(Writes, "put-1000", "the same, 1,000 clients", &[(Rate, Ratio(3.0)), (Cpu, Ratio(0.15))]),
@@ -326,10 +326,10 @@ pub static WORKLOADS: &[Workload] = &[
 ];
 
 /// The alias makes clap read a list of names as one value.
-pub type Workloads = Vec<&'static Workload>;
+pub(super) type Workloads = Vec<&'static Workload>;
 
 /// Returns the workloads that a list of groups and workloads selects.
-pub fn select(names: &str) -> Result<Workloads> {
+pub(super) fn select(names: &str) -> Result<Workloads> {
     let is = |workload: &Workload, name: &str| name == workload.name || name == workload.group.name();
     if let Some(name) = names.split(',').find(|name| !WORKLOADS.iter().any(|workload| is(workload, name))) {
         return Err(BenchError::UnknownWorkload(name.to_owned()));

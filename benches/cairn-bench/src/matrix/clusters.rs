@@ -20,7 +20,7 @@ use crate::table::as_millis;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-pub async fn cluster(run: &mut GroupRun<'_>) -> Result {
+pub(super) async fn cluster(run: &mut GroupRun<'_>) -> Result {
     let mut cluster = run.start_cluster(MEMBERS, None).await?;
     let leader = cluster.leader().await?;
     let mut target = LoadTarget::new(&cluster.members, run.plan.length);

@@ -28,7 +28,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(10);
 const DRAIN_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum FloodKind {
+pub(crate) enum FloodKind {
     Lists,
     SmallPuts,
     LargePuts,
@@ -44,7 +44,7 @@ impl FloodKind {
     }
 }
 
-pub struct FloodClient {
+pub(crate) struct FloodClient {
     pub flood: FloodKind,
     pub listed: KubeResource,
     /// The rate counts what arrives in this time.
@@ -53,7 +53,7 @@ pub struct FloodClient {
     pub stopped: watch::Receiver<bool>,
 }
 
-pub struct FloodStats {
+pub(crate) struct FloodStats {
     pub rate: (Metric, f64),
     pub failures: u64,
     pub first_error: Option<String>,
@@ -69,7 +69,7 @@ struct FloodCounters {
 }
 
 impl FloodClient {
-    pub async fn run(self, connection: &Connection) -> Result<FloodStats> {
+    pub(super) async fn run(self, connection: &Connection) -> Result<FloodStats> {
         let counts = FloodCounters::default();
         let template = RequestTemplate::new(
             Operation::Put,

@@ -58,7 +58,7 @@ type FloodRow = (&'static str, &'static [FloodKind], FloodRoute);
 
 const ALL: &[FloodKind] = &[Lists, SmallPuts, LargePuts];
 
-pub async fn floods(run: &mut GroupRun<'_>) -> Result {
+pub(super) async fn floods(run: &mut GroupRun<'_>) -> Result {
     let rows: [FloodRow; 6] = [
         ("flood-none", &[], FloodRoute::Leader),
         ("flood-lists", &[Lists], FloodRoute::Leader),
@@ -70,7 +70,7 @@ pub async fn floods(run: &mut GroupRun<'_>) -> Result {
     measure_rows(run, 1, &rows).await
 }
 
-pub async fn cluster_floods(run: &mut GroupRun<'_>) -> Result {
+pub(crate) async fn cluster_floods(run: &mut GroupRun<'_>) -> Result {
     let rows: [FloodRow; 9] = [
         ("cluster-flood-none", &[], FloodRoute::Leader),
         ("leader-flood-lists", &[Lists], FloodRoute::Leader),

@@ -28,7 +28,7 @@ const WORKLOAD_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// All that was measured of one server.
 #[derive(Default)]
-pub struct ServerResults {
+pub(super) struct ServerResults {
     /// `None` until the server has answered.
     pub version: Option<String>,
     /// The rounds of each workload.
@@ -39,12 +39,12 @@ pub struct ServerResults {
 }
 
 impl ServerResults {
-    pub fn fail(&mut self, name: &str, error: &BenchError) {
+    pub(super) fn fail(&mut self, name: &str, error: &BenchError) {
         self.failures.insert(format!("{name}: {error}"));
     }
 }
 
-pub struct GroupRun<'a> {
+pub(super) struct GroupRun<'a> {
     pub plan: &'a MatrixPlan,
     pub spec: &'a ServerSpec,
     pub launcher: &'a ServerLauncher,
@@ -53,16 +53,19 @@ pub struct GroupRun<'a> {
 }
 
 impl GroupRun<'_> {
-    pub fn includes(&self, names: &[&str]) -> bool {
+    pub(super) fn includes(&self, names: &[&str]) -> bool {
         self.plan.workloads.iter().any(|workload| names.contains(&workload.name))
     }
 
     /// Starts a single member in an empty directory. Dropping the member ends it.
-    pub async fn start(&mut self) -> Result<(Server, LoadTarget)> {
+    pub(super) async fn start(&mut self) -> Result<(Server, LoadTarget)> {
         self.start_with(None).await
     }
 
-    pub async fn start_with(&mut self, tls: Option<&ServerCertificate>) -> Result<(Server, LoadTarget)> {
+    pub(super) async fn start_with(
+        &mut self,
+        tls: Option<&ServerCertificate>,
+    ) -> Result<(Server, LoadTarget)> {
         self.progress.note("start");
         let server = self.launcher.start(self.spec, &[QUOTA_FLAG], tls).boxed_local().await?;
         self.fetch_version(&server).await;
@@ -70,7 +73,7 @@ impl GroupRun<'_> {
         Ok((server, target))
     }
 
-    pub async fn start_cluster(&mut self, members: usize, tls: Option<TlsMode>) -> Result<Cluster> {
+    pub(super) async fn start_cluster(&mut self, members: usize, tls: Option<TlsMode>) -> Result<Cluster> {
         self.progress.note("start");
         let cluster =
             Cluster::start(self.launcher, self.spec, members, &[QUOTA_FLAG], tls).boxed_local().await?;
@@ -78,7 +81,7 @@ impl GroupRun<'_> {
         Ok(cluster)
     }
 
-    pub fn target(&self, server: &Server) -> LoadTarget {
+    pub(super) fn target(&self, server: &Server) -> LoadTarget {
         LoadTarget::new([server], self.plan.length)
     }
 
@@ -90,12 +93,12 @@ impl GroupRun<'_> {
     }
 
     /// Does work that later workloads need.
-    pub async fn prepare<T>(&mut self, work: impl Future<Output = Result<T>>) -> Result<T> {
+    pub(super) async fn prepare<T>(&mut self, work: impl Future<Output = Result<T>>) -> Result<T> {
         self.bounded("load", work.boxed_local()).await
     }
 
     /// Runs a workload if the plan has it.
-    pub async fn measure(&mut self, name: &'static str, work: impl Future<Output = Result<Metrics>>) {
+    pub(super) async fn measure(&mut self, name: &'static str, work: impl Future<Output = Result<Metrics>>) {
         if self.includes(&[name]) {
             match self.bounded(name, work.boxed_local()).await {
                 Ok(metrics) => self.record(name, &metrics),
@@ -104,17 +107,17 @@ impl GroupRun<'_> {
         }
     }
 
-    pub fn record(&mut self, name: &'static str, metrics: &[(Metric, f64)]) {
+    pub(super) fn record(&mut self, name: &'static str, metrics: &[(Metric, f64)]) {
         self.results.rounds.entry(name).or_default().push(metrics);
     }
 
     /// Notes an error as a failure, so that the group can continue.
-    pub fn note_failure<T>(&mut self, name: &str, result: Result<T>) -> Option<T> {
+    pub(crate) fn note_failure<T>(&mut self, name: &str, result: Result<T>) -> Option<T> {
         result.inspect_err(|error| self.results.fail(name, error)).ok()
     }
 
     /// Shows the name of some work, and limits its time.
-    pub async fn bounded<T>(&mut self, name: &str, work: LocalBoxFuture<'_, Result<T>>) -> Result<T> {
+    pub(super) async fn bounded<T>(&mut self, name: &str, work: LocalBoxFuture<'_, Result<T>>) -> Result<T> {
         self.progress.note(name);
         let limit = WORKLOAD_TIMEOUT + 2 * self.plan.length.max(self.plan.kubernetes.length);
         tokio::time::timeout(limit, work).await.map_err(|_| BenchError::WorkloadTimeout(limit))?
@@ -122,7 +125,7 @@ impl GroupRun<'_> {
 }
 
 /// Adds to the metrics of some work how far the first member's anonymous memory rose meanwhile.
-pub async fn with_memory_growth(
+pub(crate) async fn with_memory_growth(
     target: &LoadTarget,
     work: impl Future<Output = Result<Metrics>>,
 ) -> Result<Metrics> {

@@ -21,7 +21,7 @@ svg { display: block; font-size: 12px; fill: currentColor }
 rect { fill: #999 } g:last-child rect { fill: #3b82d6 } circle { opacity: .6 }
 ";
 
-pub fn page(report: &MatrixReport<'_>) -> String {
+pub(super) fn page(report: &MatrixReport<'_>) -> String {
     let title = escape_html(&report.servers.join(" and "));
     let mut page = format!(
         "<!doctype html>\n<html lang=en>\n<meta charset=utf-8>\n<title>{title}</title>\n<style>{STYLE}</style>\n\

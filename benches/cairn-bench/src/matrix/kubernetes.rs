@@ -46,13 +46,13 @@ const MEMBER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MEMBER_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A member with many objects, and the cluster that writes to it.
-pub struct LargeStore {
+pub(super) struct LargeStore {
     server: Server,
     cluster: KubeCluster,
 }
 
 /// Runs one round. `store` is the one of the round before.
-pub async fn kubernetes(run: &mut GroupRun<'_>, store: &mut Option<LargeStore>) -> Result {
+pub(super) async fn kubernetes(run: &mut GroupRun<'_>, store: &mut Option<LargeStore>) -> Result {
     if run.includes(LARGE_ROWS) {
         let result = large_rows(run, store).boxed_local().await;
         run.note_failure("the large store", result);

@@ -33,7 +33,7 @@ const PAGES_MAX: Duration = Duration::from_secs(120);
 /// The most pairs that are replaced before the compaction.
 const GARBAGE_MAX: u64 = 1_000_000;
 
-pub async fn large(run: &mut GroupRun<'_>) -> Result {
+pub(super) async fn large(run: &mut GroupRun<'_>) -> Result {
     let (mut server, target) = run.start().await?;
     let target = &target;
     let keys = run.plan.keys;
@@ -70,7 +70,7 @@ pub async fn large(run: &mut GroupRun<'_>) -> Result {
     restarts(run, &mut server, pairs).await
 }
 
-pub async fn disk(run: &mut GroupRun<'_>) -> Result {
+pub(super) async fn disk(run: &mut GroupRun<'_>) -> Result {
     for (name, puts, value_bytes) in [
         ("disk-new", 0, 0),
         ("disk-puts", 300_000, 64),

@@ -34,7 +34,7 @@ const DOUBLINGS_MAX: u32 = 4;
 /// The ends of leases are counted for at least this long, unless all have ended.
 const COUNTED_MIN: Duration = Duration::from_millis(900);
 
-pub async fn leases(run: &mut GroupRun<'_>) -> Result {
+pub(super) async fn leases(run: &mut GroupRun<'_>) -> Result {
     if run.includes(&["lease-expire"]) {
         expire(run).await?;
     }

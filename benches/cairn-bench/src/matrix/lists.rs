@@ -21,11 +21,11 @@ use crate::measurement::Metrics;
 use crate::request::{DataShape, Operation, encode_frame, full_range};
 use crate::response;
 
-pub fn list_shape(run: &GroupRun<'_>) -> DataShape {
+pub(crate) fn list_shape(run: &GroupRun<'_>) -> DataShape {
     DataShape::new(run.plan.size.pick(1000, 10_000, 10_000), 64, 1 << 10)
 }
 
-pub async fn lists(run: &mut GroupRun<'_>) -> Result {
+pub(super) async fn lists(run: &mut GroupRun<'_>) -> Result {
     let (server, target) = run.start().await?;
     let target = &target;
     let pairs = list_shape(run);
@@ -83,7 +83,7 @@ async fn lists_from_file(run: &mut GroupRun<'_>) -> Result {
     Ok(())
 }
 
-pub async fn guards(run: &mut GroupRun<'_>) -> Result {
+pub(super) async fn guards(run: &mut GroupRun<'_>) -> Result {
     let certificate = ServerCertificate::new(TlsMode::Server)?;
     let pairs = list_shape(run);
     for (list, put, tls) in [("list-tls", "put-tls", true), ("list-auth", "put-auth", false)] {
@@ -102,7 +102,7 @@ pub async fn guards(run: &mut GroupRun<'_>) -> Result {
 }
 
 /// Measures one request for a range of `keys` keys.
-pub async fn measure_ranges(
+pub(crate) async fn measure_ranges(
     target: &LoadTarget,
     request: RangeRequest,
     keys: u64,
@@ -121,7 +121,7 @@ pub async fn measure_ranges(
     Ok(measurement.await?.metrics())
 }
 
-pub fn check_count(unit: &'static str, found: u64, expected: u64) -> Result {
+pub(crate) fn check_count(unit: &'static str, found: u64, expected: u64) -> Result {
     if found == expected { Ok(()) } else { Err(BenchError::WrongCount { unit, found, expected }) }
 }
 

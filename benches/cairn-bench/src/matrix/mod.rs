@@ -34,7 +34,7 @@ use crate::table::TextTable;
 use catalog::WorkloadGroup;
 use group_run::{GroupRun, ServerResults};
 use kubernetes::LargeStore;
-pub use plan::MatrixArgs;
+pub(crate) use plan::MatrixArgs;
 use plan::MatrixPlan;
 use report::MatrixReport;
 
@@ -51,7 +51,7 @@ fn list_workloads(plan: &MatrixPlan) -> String {
 ///
 /// # Errors
 /// If a server does not start at all, or the page cannot be written.
-pub async fn run(args: &MatrixArgs) -> Result<bool> {
+pub(crate) async fn run(args: &MatrixArgs) -> Result<bool> {
     let plan = &MatrixPlan::from(args);
     if args.list {
         print!("{}", list_workloads(plan));

@@ -31,7 +31,7 @@ With its defaults a run takes about 13 minutes. --quick and --full change them."
 
 #[derive(Args)]
 #[command(after_help = NOTES)]
-pub struct MatrixArgs {
+pub(crate) struct MatrixArgs {
     /// A server to compare with; repeat it for several
     #[arg(long, value_name = "CMD")]
     vs: Vec<ServerSpec>,
@@ -130,7 +130,7 @@ fn sides_of(args: &MatrixArgs) -> Vec<ServerSpec> {
     sides
 }
 
-pub struct MatrixPlan {
+pub(super) struct MatrixPlan {
     /// The ratios and the goals are for the last server, compared with the first.
     pub sides: Vec<ServerSpec>,
     pub workloads: Workloads,
@@ -145,7 +145,7 @@ pub struct MatrixPlan {
 }
 
 impl MatrixPlan {
-    pub fn rounds_of(&self, group: WorkloadGroup) -> usize {
+    pub(crate) fn rounds_of(&self, group: WorkloadGroup) -> usize {
         match group {
             // Sizes on disk hardly vary, and take long to reach.
             WorkloadGroup::Disk => 1,
@@ -156,7 +156,7 @@ impl MatrixPlan {
 }
 
 /// The groups with floods need longer windows than the others, so they have fewer rounds.
-pub struct FloodPlan {
+pub(super) struct FloodPlan {
     /// At most the rounds of the plan.
     pub rounds: usize,
     /// The length of a window.
@@ -165,7 +165,7 @@ pub struct FloodPlan {
     pub store_mib: u64,
 }
 
-pub struct KubernetesPlan {
+pub(super) struct KubernetesPlan {
     /// The window of the steady load on the large store. The other windows are parts of it.
     pub length: Duration,
     /// The objects in the large store.
@@ -174,14 +174,14 @@ pub struct KubernetesPlan {
 }
 
 #[derive(Clone, Copy)]
-pub enum RunSize {
+pub(super) enum RunSize {
     Quick,
     Usual,
     Full,
 }
 
 impl RunSize {
-    pub fn pick<T>(self, quick: T, usual: T, full: T) -> T {
+    pub(super) fn pick<T>(self, quick: T, usual: T, full: T) -> T {
         match self {
             RunSize::Quick => quick,
             RunSize::Usual => usual,

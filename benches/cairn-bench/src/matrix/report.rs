@@ -18,7 +18,7 @@ use crate::process::describe_machine;
 use crate::server::ServerLauncher;
 use crate::table::{RoundSummary, TextTable, UNRELIABLE_MARK, format_or_dash, format_whole, marked};
 
-pub struct MatrixReport<'a> {
+pub(super) struct MatrixReport<'a> {
     pub servers: Vec<&'a str>,
     /// Machine, date and method, as sentences.
     pub setting: Vec<String>,
@@ -27,7 +27,7 @@ pub struct MatrixReport<'a> {
 }
 
 /// One metric of one workload.
-pub struct ReportRow<'a> {
+pub(super) struct ReportRow<'a> {
     pub workload: &'static Workload,
     pub metric: Metric,
     goal: MetricGoal,
@@ -36,7 +36,7 @@ pub struct ReportRow<'a> {
 }
 
 impl ReportRow<'_> {
-    pub fn label(&self) -> String {
+    pub(super) fn label(&self) -> String {
         match self.metric.names() {
             [_, name, ""] => name.to_owned(),
             [_, name, unit] => format!("{name}, {unit}"),
@@ -47,7 +47,7 @@ impl ReportRow<'_> {
         self.rounds.iter().map(|rounds| Some(self.metric.summarize(rounds)?.median)).collect()
     }
 
-    pub fn is_unreliable(&self, rounds: &[f64]) -> bool {
+    pub(crate) fn is_unreliable(&self, rounds: &[f64]) -> bool {
         self.metric.summarize(rounds).is_some_and(RoundSummary::is_unreliable)
     }
 
@@ -61,12 +61,12 @@ impl ReportRow<'_> {
         sides.map(|(rounds, median)| if self.is_unreliable(rounds) { None } else { median }).collect()
     }
 
-    pub fn ratio(&self) -> Option<f64> {
+    pub(super) fn ratio(&self) -> Option<f64> {
         let [other, .., own] = self.reliable_medians()[..] else { return None };
         Some(own? / other?).filter(|ratio| ratio.is_finite())
     }
 
-    pub fn goal_text(&self) -> String {
+    pub(crate) fn goal_text(&self) -> String {
         match self.goal {
             MetricGoal::NoGoal => String::new(),
             MetricGoal::Ratio(ratio) => {
@@ -93,7 +93,7 @@ impl ReportRow<'_> {
         matches!(self.reliable_medians()[..], [Some(other), .., Some(own)] if !self.satisfies(own, other))
     }
 
-    pub fn status(&self) -> String {
+    pub(super) fn status(&self) -> String {
         let words =
             [self.met().map(|met| if met { "ok" } else { "miss" }), self.is_behind().then_some("behind")];
         words.into_iter().flatten().collect::<Vec<_>>().join(", ")
@@ -101,7 +101,7 @@ impl ReportRow<'_> {
 }
 
 impl<'a> MatrixReport<'a> {
-    pub fn new(
+    pub(super) fn new(
         plan: &'a MatrixPlan,
         launcher: &ServerLauncher,
         sides: &'a [ServerResults],
@@ -167,7 +167,7 @@ impl<'a> MatrixReport<'a> {
         MatrixReport { servers, setting, rows, failures }
     }
 
-    pub fn summary(&self) -> String {
+    pub(super) fn summary(&self) -> String {
         let outcomes: Vec<bool> = self.rows.iter().filter_map(ReportRow::met).collect();
         let met =
             format!("Goals met: {} of {}.", outcomes.iter().filter(|met| **met).count(), outcomes.len());
@@ -201,12 +201,12 @@ impl<'a> MatrixReport<'a> {
         table
     }
 
-    pub fn text(&self) -> String {
+    pub(super) fn text(&self) -> String {
         let table = self.table(|workload| workload.name.to_owned());
         format!("{}\n{table}\n{}{}\n", lines("", &self.setting), lines("", &self.failures), self.summary())
     }
 
-    pub fn markdown(&self) -> String {
+    pub(super) fn markdown(&self) -> String {
         let table =
             self.table(|workload| format!("`{}`: {}", workload.name, workload.description)).markdown();
         format!(
@@ -217,7 +217,7 @@ impl<'a> MatrixReport<'a> {
         )
     }
 
-    pub fn json(&self) -> Value {
+    pub(super) fn json(&self) -> Value {
         let row = |row: &ReportRow<'_>| {
             json!({
                 "group": row.workload.group.name(),

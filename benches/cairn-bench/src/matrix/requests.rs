@@ -21,13 +21,13 @@ use crate::request::{
 };
 use crate::response;
 
-pub const CLIENTS: usize = 64;
-pub const SMALL_SHAPE: DataShape = DataShape::new(100_000, 32, 256);
+pub(super) const CLIENTS: usize = 64;
+pub(crate) const SMALL_SHAPE: DataShape = DataShape::new(100_000, 32, 256);
 /// The puts in one transaction of a load.
 const LOAD_BATCH_PUTS: u64 = 100;
 const LOADERS: usize = 4;
 
-pub async fn writes(run: &mut GroupRun<'_>) -> Result {
+pub(super) async fn writes(run: &mut GroupRun<'_>) -> Result {
     let (_server, target) = &run.start().await?;
     for (name, clients, connections) in [
         ("put-1", 1, None),
@@ -51,7 +51,7 @@ pub async fn writes(run: &mut GroupRun<'_>) -> Result {
     Ok(())
 }
 
-pub async fn reads(run: &mut GroupRun<'_>) -> Result {
+pub(super) async fn reads(run: &mut GroupRun<'_>) -> Result {
     use Operation::{Get, GetSerializable};
     let (_server, target) = &run.start().await?;
     let shape = DataShape::new(run.plan.size.pick(1000, 10_000, 1_000_000), 32, 1 << 10);
@@ -73,14 +73,18 @@ pub async fn reads(run: &mut GroupRun<'_>) -> Result {
 }
 
 /// Puts each key once, in transactions.
-pub async fn load_keys(target: &LoadTarget, shape: DataShape) -> Result {
+pub(super) async fn load_keys(target: &LoadTarget, shape: DataShape) -> Result {
     let value = |n| random_value(n, shape.value_bytes);
     let put = |n| PutRequest { key: key(n, shape.key_bytes), value: value(n), ..Default::default() };
     put_in_batches(target, shape.keys, &put).await
 }
 
 /// Makes `count` puts, in transactions.
-pub async fn put_in_batches(target: &LoadTarget, count: u64, put: &dyn Fn(u64) -> PutRequest) -> Result {
+pub(crate) async fn put_in_batches(
+    target: &LoadTarget,
+    count: u64,
+    put: &dyn Fn(u64) -> PutRequest,
+) -> Result {
     let stop = StopCondition::Steps(count.div_ceil(LOAD_BATCH_PUTS));
     let loaded = target.drive(LOADERS, stop, async |client, n| {
         let keys = n * LOAD_BATCH_PUTS..count.min((n + 1) * LOAD_BATCH_PUTS);
@@ -94,7 +98,7 @@ pub async fn put_in_batches(target: &LoadTarget, count: u64, put: &dyn Fn(u64) -
 }
 
 /// Measures one operation on random keys.
-pub async fn window(
+pub(super) async fn window(
     target: &LoadTarget,
     operation: Operation,
     shape: DataShape,
@@ -104,7 +108,7 @@ pub async fn window(
 }
 
 /// Does some work while clients put, and adds the latencies of their puts to its metrics.
-pub async fn during_puts(
+pub(crate) async fn during_puts(
     target: &LoadTarget,
     shape: DataShape,
     clients: usize,
@@ -135,7 +139,7 @@ async fn deletions(target: &LoadTarget) -> Result<Metrics> {
 }
 
 /// Each client has its own keys, and puts one if it still has the revision that the client knows.
-pub async fn updates(target: &LoadTarget, keys_each: u64) -> Result<Metrics> {
+pub(super) async fn updates(target: &LoadTarget, keys_each: u64) -> Result<Metrics> {
     let revisions = vec![Cell::new(0); CLIENTS * keys_each as usize];
     let updated = target.drive(CLIENTS, StopCondition::Window, async |client, n| {
         let index = client.number * keys_each + scatter(n) % keys_each;

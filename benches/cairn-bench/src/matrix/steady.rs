@@ -29,14 +29,14 @@ use crate::table::as_millis;
 const NODES: u64 = 10_000;
 
 /// The steady client, ready to run.
-pub struct SteadyClient {
+pub(crate) struct SteadyClient {
     endpoint: Endpoint,
     /// Its resources are the leases and the pods.
     cluster: KubeCluster,
 }
 
 #[derive(Default)]
-pub struct SteadyStats {
+pub(crate) struct SteadyStats {
     /// The latencies in the window.
     lease_updates: LatencyHistogram,
     gets: LatencyHistogram,
@@ -48,7 +48,7 @@ pub struct SteadyStats {
 }
 
 impl SteadyStats {
-    pub fn metrics(&self) -> Metrics {
+    pub(super) fn metrics(&self) -> Metrics {
         vec![
             (Metric::UpdateP99, as_millis(self.lease_updates.quantile(0.99))),
             (Metric::GetP99, as_millis(self.gets.quantile(0.99))),
@@ -72,7 +72,10 @@ impl SteadyStats {
 
 impl SteadyClient {
     /// Reads the revisions of the leases and of the pods.
-    pub async fn prepare(target: &LoadTarget, [leases, pods]: [KubeResource; 2]) -> Result<SteadyClient> {
+    pub(super) async fn prepare(
+        target: &LoadTarget,
+        [leases, pods]: [KubeResource; 2],
+    ) -> Result<SteadyClient> {
         let client = StorageClient::patient(&target.endpoints);
         let read = async |resource: KubeResource| {
             let listing = client.list(resource, true).await?;
@@ -85,11 +88,11 @@ impl SteadyClient {
     }
 
     /// Returns the client for [`SteadyClient::run`].
-    pub fn client(&self) -> StorageClient {
+    pub(super) fn client(&self) -> StorageClient {
         StorageClient::new(slice::from_ref(&self.endpoint), 0, RetryPolicy::Never)
     }
 
-    pub async fn run(
+    pub(super) async fn run(
         self,
         client: &StorageClient,
         warmup: Duration,

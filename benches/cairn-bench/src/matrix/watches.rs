@@ -30,7 +30,7 @@ const PUTS_AHEAD: u32 = 128;
 const WATCHED_SHAPE: DataShape = DataShape::new(1000, 64, 512);
 
 /// Returns the request to watch all keys of the bench.
-pub fn watch_prefix() -> WatchCreateRequest {
+pub(super) fn watch_prefix() -> WatchCreateRequest {
     let RangeRequest { key, range_end, .. } = full_range();
     WatchCreateRequest { key, range_end, ..Default::default() }
 }
@@ -39,7 +39,7 @@ fn one_key(index: u64) -> WatchCreateRequest {
     WatchCreateRequest { key: key(index, WATCHED_SHAPE.key_bytes), ..Default::default() }
 }
 
-pub async fn watches(run: &mut GroupRun<'_>) -> Result {
+pub(super) async fn watches(run: &mut GroupRun<'_>) -> Result {
     if run.includes(&["watch-idle", "watch-spread"]) {
         let (_server, target) = run.start().await?;
         let size = run.plan.size;
@@ -80,14 +80,14 @@ async fn spread(target: &LoadTarget, keys: u64) -> Result<Metrics> {
 }
 
 /// Watchers on streams that have a connection each.
-pub struct WatcherSet {
+pub(super) struct WatcherSet {
     pub streams: Vec<RpcStream>,
     _connections: Vec<Connection>,
 }
 
 impl WatcherSet {
     /// Makes `count` watchers, and waits until the server has confirmed each.
-    pub async fn open(
+    pub(super) async fn open(
         target: &LoadTarget,
         count: u64,
         streams: usize,
@@ -112,7 +112,7 @@ impl WatcherSet {
     }
 
     /// Waits until each stream has had this many events.
-    pub async fn receive(&mut self, events: u64) -> Result {
+    pub(super) async fn receive(&mut self, events: u64) -> Result {
         let works = self.streams.iter_mut().map(|stream| async move {
             let mut seen = 0;
             while seen < events {
@@ -124,7 +124,7 @@ impl WatcherSet {
     }
 
     /// Lets `writers` put for a window. Each put makes `events_each` events, and its value ends with its time.
-    pub async fn feed(
+    pub(super) async fn feed(
         &mut self,
         target: &LoadTarget,
         shape: DataShape,

@@ -50,7 +50,7 @@ const ROWS: [MetricLayout; 5] = [
 
 #[derive(Args)]
 #[command(after_help = NOTES, mut_arg("keys", default_to("10000")), mut_arg("seconds", default_to("20")))]
-pub struct CatchUpArgs {
+pub(crate) struct CatchUpArgs {
     /// The server under test
     #[arg(long, value_name = "CMD", default_value = "cairn")]
     server: ServerSpec,
@@ -68,7 +68,7 @@ pub struct CatchUpArgs {
     run: RunArgs,
 }
 
-pub async fn run(args: &CatchUpArgs) -> Result<bool> {
+pub(crate) async fn run(args: &CatchUpArgs) -> Result<bool> {
     let launcher = args.run.launcher()?;
     let mut run = PresetRun::new(&args.load, args.warmup.length);
     let missed_bytes = args.mib << 20;

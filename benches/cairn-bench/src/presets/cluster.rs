@@ -68,7 +68,7 @@ const STRIKES: [(&str, Signal, [Metric; 2]); 2] =
 
 #[derive(Args)]
 #[command(after_help = NOTES, mut_arg("connections", default_to("64")), mut_arg("keys", default_to("10000")))]
-pub struct ClusterArgs {
+pub(crate) struct ClusterArgs {
     #[command(flatten)]
     servers: ServerPairArgs,
     /// Rounds per cluster, alternating
@@ -91,7 +91,7 @@ pub struct ClusterArgs {
     run: RunArgs,
 }
 
-pub async fn run(args: &ClusterArgs) -> Result<bool> {
+pub(crate) async fn run(args: &ClusterArgs) -> Result<bool> {
     let launcher = args.run.launcher()?;
     let mut run = PresetRun::new(&args.load, args.warmup.length);
     let mut sides = <[MetricRounds; 2]>::default();

@@ -44,7 +44,7 @@ const ROWS: [MetricLayout; 5] = [
 
 #[derive(Args)]
 #[command(after_help = NOTES, mut_arg("seconds", default_to("20")))]
-pub struct CompactionArgs {
+pub(crate) struct CompactionArgs {
     /// The server under test
     #[arg(long, value_name = "CMD", default_value = "cairn")]
     server: ServerSpec,
@@ -65,7 +65,7 @@ pub struct CompactionArgs {
     run: RunArgs,
 }
 
-pub async fn run(args: &CompactionArgs) -> Result<bool> {
+pub(crate) async fn run(args: &CompactionArgs) -> Result<bool> {
     let launcher = args.run.launcher()?;
     // The warm-up is a load of its own here, so that no part of a compaction falls into it.
     let mut run = PresetRun::new(&args.load, Duration::ZERO);

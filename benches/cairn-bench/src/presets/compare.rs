@@ -36,7 +36,7 @@ const GOALS: [(Operation, &str, Metric, GoalBound); 3] = [
 
 #[derive(Args)]
 #[command(after_help = NOTES, mut_arg("seconds", default_to("5")))]
-pub struct CompareArgs {
+pub(crate) struct CompareArgs {
     #[command(flatten)]
     servers: ServerPairArgs,
     /// Rounds per server, alternating
@@ -85,7 +85,7 @@ impl CompareCase {
     }
 }
 
-pub async fn run(args: &CompareArgs) -> Result<bool> {
+pub(crate) async fn run(args: &CompareArgs) -> Result<bool> {
     let launcher = args.run.launcher()?;
     let mut run = PresetRun::new(&args.load, args.warmup.length);
     let mut cases = Vec::new();

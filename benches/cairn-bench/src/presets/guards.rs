@@ -35,7 +35,7 @@ const GUARDS: [&str; 3] = ["plain", "tls", "auth"];
 
 #[derive(Args)]
 #[command(after_help = NOTES, mut_arg("keys", default_to("10000")), mut_arg("seconds", default_to("3")))]
-pub struct GuardsArgs {
+pub(crate) struct GuardsArgs {
     #[command(flatten)]
     servers: ServerPairArgs,
     /// Rounds per security mode
@@ -80,7 +80,7 @@ impl GuardsCase {
     }
 }
 
-pub async fn run(args: &GuardsArgs) -> Result<bool> {
+pub(crate) async fn run(args: &GuardsArgs) -> Result<bool> {
     let launcher = args.run.launcher()?;
     let mut run = PresetRun::new(&args.load, args.warmup.length);
     let certificate = ServerCertificate::new(TlsMode::Server)?;

@@ -5,14 +5,14 @@
 //! Holds     a failed request does not end a run. It is reported with its reason, and sets the exit code.
 //! Never     knows the sequence of a command.
 
-pub mod catch_up;
-pub mod cluster;
-pub mod compaction;
-pub mod compare;
-pub mod guards;
+pub(crate) mod catch_up;
+pub(crate) mod cluster;
+pub(crate) mod compaction;
+pub(crate) mod compare;
+pub(crate) mod guards;
 mod report;
-pub mod scale;
-pub mod single;
+pub(crate) mod scale;
+pub(crate) mod single;
 
 use std::fmt::Display;
 use std::time::Duration;

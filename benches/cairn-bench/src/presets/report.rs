@@ -16,7 +16,7 @@ use crate::table::{
     Goal, GoalBound, RoundSummary, TextTable, UNRELIABLE_MARK, format_or_dash, format_whole, marked,
 };
 
-pub struct PresetReport {
+pub(crate) struct PresetReport {
     /// The conditions of the run, in one line.
     pub setting: String,
     /// Lines above the table.
@@ -87,7 +87,7 @@ impl PresetRun<'_> {
 }
 
 /// How a report shows a metric.
-pub struct MetricLayout {
+pub(crate) struct MetricLayout {
     pub metric: Metric,
     pub label: &'static str,
     pub json_key: &'static str,
@@ -96,17 +96,17 @@ pub struct MetricLayout {
 }
 
 impl MetricLayout {
-    pub const fn new(metric: Metric, label: &'static str, json_key: &'static str) -> MetricLayout {
+    pub(super) const fn new(metric: Metric, label: &'static str, json_key: &'static str) -> MetricLayout {
         MetricLayout { metric, label, json_key, goal: None }
     }
 
-    pub const fn with_goal(self, name: &'static str, bound: GoalBound) -> MetricLayout {
+    pub(crate) const fn with_goal(self, name: &'static str, bound: GoalBound) -> MetricLayout {
         MetricLayout { goal: Some((name, bound)), ..self }
     }
 }
 
 /// The columns of a table that has a row for each window.
-pub const WINDOW_COLUMNS: [MetricLayout; 6] = [
+pub(crate) const WINDOW_COLUMNS: [MetricLayout; 6] = [
     MetricLayout::new(Metric::Rate, "req/s", "requests_per_second"),
     MetricLayout::new(Metric::P50, "p50 ms", "p50_ms"),
     MetricLayout::new(Metric::P99, "p99 ms", "p99_ms"),
@@ -116,7 +116,7 @@ pub const WINDOW_COLUMNS: [MetricLayout; 6] = [
 ];
 
 /// Returns the cells of [`WINDOW_COLUMNS`]: each median with its spread.
-pub fn window_cells(rounds: &MetricRounds) -> [String; 6] {
+pub(crate) fn window_cells(rounds: &MetricRounds) -> [String; 6] {
     WINDOW_COLUMNS.map(|column| {
         let figure = rounds.summary(column.metric).map_or("-".to_owned(), RoundSummary::format_with_spread);
         marked(figure, rounds.is_unreliable(column.metric))
@@ -124,7 +124,7 @@ pub fn window_cells(rounds: &MetricRounds) -> [String; 6] {
 }
 
 /// Returns the median, the extremes and all rounds of each of [`WINDOW_COLUMNS`].
-pub fn window_json(rounds: &MetricRounds) -> Value {
+pub(crate) fn window_json(rounds: &MetricRounds) -> Value {
     json_object(&WINDOW_COLUMNS, |metric| {
         let summary = rounds.summary(metric);
         json!({
@@ -136,12 +136,12 @@ pub fn window_json(rounds: &MetricRounds) -> Value {
     })
 }
 
-pub fn json_object<T: Into<Value>>(layouts: &[MetricLayout], value: impl Fn(Metric) -> T) -> Value {
+pub(crate) fn json_object<T: Into<Value>>(layouts: &[MetricLayout], value: impl Fn(Metric) -> T) -> Value {
     layouts.iter().map(|layout| (layout.json_key, value(layout.metric))).collect()
 }
 
 /// Returns a table with a row for each metric: the medians of both sides, and the ratio of the second to the first.
-pub fn ratio_table(
+pub(crate) fn ratio_table(
     rows: &[MetricLayout],
     names: &[impl AsRef<str>; 2],
     [left, right]: &[MetricRounds; 2],
@@ -156,7 +156,7 @@ pub fn ratio_table(
     table
 }
 
-pub fn ratio_goals(rows: &[MetricLayout], [left, right]: &[MetricRounds; 2]) -> Vec<Goal> {
+pub(crate) fn ratio_goals(rows: &[MetricLayout], [left, right]: &[MetricRounds; 2]) -> Vec<Goal> {
     let goal = |row: &MetricLayout| {
         let (name, bound) = row.goal?;
         Some(right.ratio_goal(left, row.metric, name.to_owned(), bound))
@@ -172,14 +172,14 @@ pub fn render(table: &TextTable, goals: &[Goal]) -> String {
 
 /// Returns the rounds of a window with these rates and this CPU time of the server.
 #[cfg(test)]
-pub fn sample_window(rates: &[f64], server_us: f64, client_busy: f64) -> MetricRounds {
+pub(crate) fn sample_window(rates: &[f64], server_us: f64, client_busy: f64) -> MetricRounds {
     let rounds = [rates, &[1.5], &[4.0], &[server_us], &[9.0], &[client_busy]];
     MetricRounds::from_values(WINDOW_COLUMNS.map(|column| column.metric), &rounds)
 }
 
 /// Returns one round of one second with puts of these latencies.
 #[cfg(test)]
-pub fn sample_puts(latencies_ms: impl IntoIterator<Item = u64>) -> MetricRounds {
+pub(crate) fn sample_puts(latencies_ms: impl IntoIterator<Item = u64>) -> MetricRounds {
     use std::time::Duration;
     let mut measurement = crate::measurement::Measurement::default();
     latencies_ms.into_iter().for_each(|ms| measurement.puts.record(Duration::from_millis(ms)));

@@ -56,7 +56,7 @@ const ROWS: [MetricLayout; 7] = [
 #[derive(Args)]
 #[command(after_help = NOTES, mut_arg("keys", default_to("1000000")), mut_arg("seconds", default_to("5")))]
 #[command(mut_arg("key_bytes", default_to("64")), mut_arg("value_bytes", default_to("64")))]
-pub struct ScaleArgs {
+pub(crate) struct ScaleArgs {
     #[command(flatten)]
     servers: ServerPairArgs,
     /// Idle time before memory is read
@@ -71,7 +71,7 @@ pub struct ScaleArgs {
     run: RunArgs,
 }
 
-pub async fn run(args: &ScaleArgs) -> Result<bool> {
+pub(crate) async fn run(args: &ScaleArgs) -> Result<bool> {
     let launcher = args.run.launcher()?;
     let mut run = PresetRun::new(&args.load, args.load.seconds / 5);
     let mut sides = <[MetricRounds; 2]>::default();

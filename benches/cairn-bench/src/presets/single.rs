@@ -29,7 +29,7 @@ const QUANTILES: [(&str, f64); 5] =
 
 #[derive(Args)]
 #[command(after_help = NOTES)]
-pub struct SingleArgs {
+pub(crate) struct SingleArgs {
     #[command(flatten)]
     servers: RunningServerArgs,
     /// Total concurrent requests
@@ -54,7 +54,7 @@ pub struct SingleArgs {
 }
 
 #[derive(Clone, Copy)]
-pub enum SingleLoad {
+pub(crate) enum SingleLoad {
     Repeat(Operation),
     Pages { limit: i64 },
     Mix { reads_per_write: u64 },
@@ -93,7 +93,7 @@ impl SingleLoad {
     }
 }
 
-pub async fn run(args: &SingleArgs, load: SingleLoad) -> Result<bool> {
+pub(crate) async fn run(args: &SingleArgs, load: SingleLoad) -> Result<bool> {
     let endpoints = args.servers.endpoints()?;
     let mut run = PresetRun::new(&args.load, args.warmup.length);
     let pid = args.pid.or_else(|| process::find_listener(endpoints.first()?.port()));

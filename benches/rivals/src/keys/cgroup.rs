@@ -12,10 +12,10 @@ use crate::store::BenchResult;
 
 const ROOT: &str = "/sys/fs/cgroup";
 
-pub struct MemoryCgroup(PathBuf);
+pub(super) struct MemoryCgroup(PathBuf);
 
 impl MemoryCgroup {
-    pub fn create(store: &str, limit_bytes: u64) -> BenchResult<MemoryCgroup> {
+    pub(super) fn create(store: &str, limit_bytes: u64) -> BenchResult<MemoryCgroup> {
         let own = fs::read_to_string("/proc/self/cgroup")?;
         let v1 = own.lines().find_map(|line| line.split_once(":memory:/"));
         let v2 = own.lines().find_map(|line| line.strip_prefix("0::/")).map(Path::new);
@@ -40,7 +40,7 @@ impl MemoryCgroup {
         Ok(cgroup)
     }
 
-    pub fn add(&self, pid: u32) -> BenchResult<()> {
+    pub(super) fn add(&self, pid: u32) -> BenchResult<()> {
         Ok(fs::write(self.0.join("cgroup.procs"), pid.to_string())?)
     }
 }

@@ -31,7 +31,7 @@ const SAMPLE_TO_VALIDATION: u64 = 10;
 const LARGE_WARM_UPS: u64 = 6;
 
 #[derive(Clone, Copy, Default)]
-pub struct Sample {
+pub(super) struct Sample {
     pub per_second: f64,
     pub p99_us: f64,
     pub writes_per_second: f64,
@@ -42,9 +42,9 @@ pub struct Sample {
     inserts: u64,
 }
 
-pub type Samples = BTreeMap<(Workload, &'static str), Vec<Sample>>;
+pub(super) type Samples = BTreeMap<(Workload, &'static str), Vec<Sample>>;
 
-pub fn run(rivals: &[KeyEntrant]) -> BenchResult<()> {
+pub(crate) fn run(rivals: &[KeyEntrant]) -> BenchResult<()> {
     let settings = &Settings::parse_from(std::env::args_os().skip(1));
     let out = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/rivals");
     let out = settings.out.as_ref().unwrap_or(&out);

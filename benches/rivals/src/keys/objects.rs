@@ -12,7 +12,7 @@ use prost::Message;
 use crate::store::BenchResult;
 
 #[derive(Clone)]
-pub struct Objects(pub Vec<Vec<u8>>);
+pub(super) struct Objects(pub Vec<Vec<u8>>);
 
 #[derive(Message)]
 struct RangeResponse {
@@ -27,7 +27,7 @@ struct KeyValue {
 }
 
 impl Objects {
-    pub fn read(path: &str) -> BenchResult<Objects> {
+    pub(super) fn read(path: &str) -> BenchResult<Objects> {
         let response = RangeResponse::decode(fs::read(path)?.as_slice())?;
         if response.kvs.is_empty() {
             return Err("the file has no values".into());

@@ -22,7 +22,7 @@ use super::values::{ID_BYTES, LENGTH_AT, key, stated_length};
 use super::workload::{Operation, STEP_BYTES, Step};
 use crate::store::{BenchResult, Key};
 
-pub fn serve<S: KeyStore>(dir: &Path) -> BenchResult<()> {
+pub(super) fn serve<S: KeyStore>(dir: &Path) -> BenchResult<()> {
     let mut bodies = Vec::new();
     let mut opened = None;
     for line in io::stdin().lines() {

@@ -57,7 +57,7 @@ pub(super) struct Report<'a> {
 }
 
 impl Report<'_> {
-    pub fn write(&self, out: &Path) -> BenchResult<()> {
+    pub(super) fn write(&self, out: &Path) -> BenchResult<()> {
         let mut workloads: Vec<Workload> = self.samples.keys().map(|&(workload, _)| workload).collect();
         workloads.dedup();
         let mut tables = vec![("Goals".to_owned(), self.goals())];

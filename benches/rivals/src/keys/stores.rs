@@ -15,7 +15,7 @@ use super::replay::serve;
 use crate::entrants::{self, BBOLT, CAIRN};
 use crate::store::{BenchResult, Key};
 
-pub const SQLITE: &str = "sqlite";
+pub(super) const SQLITE: &str = "sqlite";
 const ROCKSDB: &str = "rocksdb";
 
 /// What a rival's settings depend on.
@@ -66,7 +66,7 @@ impl KeyEntrant {
 }
 
 /// A store that takes part, with the binary of its worker.
-pub struct StoreBinary {
+pub(super) struct StoreBinary {
     pub name: &'static str,
     pub description: String,
     pub path: PathBuf,
@@ -103,14 +103,14 @@ impl KeyStore for Database {
 }
 
 /// Runs the worker of a built-in store.
-pub fn work(rivals: &[KeyEntrant], name: &str) -> BenchResult<()> {
+pub(crate) fn work(rivals: &[KeyEntrant], name: &str) -> BenchResult<()> {
     let entrant = rivals.iter().chain([&DATABASE]).find(|entrant| entrant.name == name);
     let entrant = entrant.ok_or_else(|| format!("no store {name:?}"))?;
     (entrant.serve)(&std::path::absolute(name)?)
 }
 
 /// Returns Cairn, and the rivals that are wanted and installed.
-pub fn choose(rivals: &[KeyEntrant], only: &[String], out: &Path) -> BenchResult<Vec<StoreBinary>> {
+pub(super) fn choose(rivals: &[KeyEntrant], only: &[String], out: &Path) -> BenchResult<Vec<StoreBinary>> {
     let is_wanted = |name: &str| only.is_empty() || only.iter().any(|only| only == name);
     let mut stores = Vec::new();
     for entrant in [&DATABASE].into_iter().chain(rivals.iter().filter(|rival| is_wanted(rival.name))) {

@@ -10,15 +10,15 @@ use super::Settings;
 use crate::store::Key;
 use crate::work::Rng;
 
-pub const ID_BYTES: usize = 8;
-pub const LENGTH_AT: usize = ID_BYTES + size_of::<u32>();
-pub const HEADER_BYTES: usize = LENGTH_AT + size_of::<u32>();
+pub(super) const ID_BYTES: usize = 8;
+pub(super) const LENGTH_AT: usize = ID_BYTES + size_of::<u32>();
+pub(super) const HEADER_BYTES: usize = LENGTH_AT + size_of::<u32>();
 /// Far more than a compressed block or a dictionary, and little of a worker's memory limit.
 const RANDOM_POOL_BYTES: u64 = 4 << 20;
 const LARGE_TO_MEMORY: u64 = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum DataSet {
+pub(super) enum DataSet {
     Random,
     Json,
     /// Those of the flag `--objects`.
@@ -96,14 +96,14 @@ impl DataSet {
 
 /// Returns the length that the header of a value or a body states.
 #[inline]
-pub fn stated_length(value: &[u8]) -> Option<usize> {
+pub(super) fn stated_length(value: &[u8]) -> Option<usize> {
     let length = value.get(LENGTH_AT..)?.first_chunk()?;
     Some(u32::from_le_bytes(*length) as usize)
 }
 
 /// Returns the key of an id. Keys sort as their ids do.
 #[inline]
-pub fn key(id: u64) -> Key {
+pub(super) fn key(id: u64) -> Key {
     let tail = id.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (u128::from(id) << 64 | u128::from(tail)).to_be_bytes()
 }

@@ -21,9 +21,9 @@ use super::{Settings, WORKER};
 use crate::store::BenchResult;
 
 /// Under a memory limit, a cache gets a quarter of it, as fjall recommends.
-pub const MEMORY_TO_CACHE: u64 = 4;
+pub(super) const MEMORY_TO_CACHE: u64 = 4;
 
-pub struct Worker {
+pub(super) struct Worker {
     name: &'static str,
     child: Child,
     stdout: BufReader<ChildStdout>,
@@ -32,7 +32,7 @@ pub struct Worker {
 }
 
 /// What one thread did.
-pub struct ThreadStats {
+pub(super) struct ThreadStats {
     pub steps: u64,
     pub rows: u64,
     pub elapsed_ns: u64,
@@ -40,7 +40,7 @@ pub struct ThreadStats {
 }
 
 #[derive(Clone, Copy)]
-pub enum Validation {
+pub(super) enum Validation {
     Quick,
     Thorough,
 }
@@ -55,7 +55,7 @@ impl Worker {
         Ok(Worker { name: store.name, child, stdout, trace_path: dir.join("trace"), response_bytes: 0 })
     }
 
-    pub fn limit_memory(&self, cgroup: &MemoryCgroup) -> BenchResult<()> {
+    pub(super) fn limit_memory(&self, cgroup: &MemoryCgroup) -> BenchResult<()> {
         cgroup.add(self.child.id())
     }
 
@@ -69,7 +69,7 @@ impl Worker {
         Ok(())
     }
 
-    pub fn run(
+    pub(super) fn run(
         &mut self,
         trace: &Trace,
         limit_ms: u64,
@@ -90,7 +90,7 @@ impl Worker {
         Ok(threads)
     }
 
-    pub fn call(&mut self, request: &str) -> BenchResult<Vec<String>> {
+    pub(super) fn call(&mut self, request: &str) -> BenchResult<Vec<String>> {
         let is_sent = self.child.stdin.as_mut().is_some_and(|stdin| writeln!(stdin, "{request}").is_ok());
         let mut lines = Vec::new();
         if is_sent {
@@ -107,7 +107,7 @@ impl Worker {
     }
 
     /// Returns the bytes that the store has passed to write calls, and the bytes of the pages that it has dirtied.
-    pub fn bytes_written(&self) -> BenchResult<[u64; 2]> {
+    pub(super) fn bytes_written(&self) -> BenchResult<[u64; 2]> {
         let text = fs::read_to_string(format!("/proc/{}/io", self.child.id()))?;
         let counter = |name| {
             let value = text.lines().find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok());
@@ -116,7 +116,7 @@ impl Worker {
         Ok([counter("wchar: ")?.saturating_sub(self.response_bytes), counter("write_bytes: ")?])
     }
 
-    pub fn was_killed(&mut self) -> bool {
+    pub(super) fn was_killed(&mut self) -> bool {
         matches!(self.child.try_wait(), Ok(Some(status)) if status.signal() == Some(Signal::KILL.as_raw()))
     }
 }

@@ -13,8 +13,8 @@ use super::values::DataSet;
 use crate::work::Rng;
 
 /// `native/worker.h` has the same bound.
-pub const THREADS_MAX: u64 = 16;
-pub const STEP_BYTES: usize = 16;
+pub(super) const THREADS_MAX: u64 = 16;
+pub(super) const STEP_BYTES: usize = 16;
 /// Reading the clock costs a tenth of a cached point read, so only one read in this many is timed.
 const TIMED_READ_STRIDE: u64 = 16;
 const TRACE_STEPS_MAX: u64 = 16 << 20;
@@ -26,7 +26,7 @@ const SCAN_ROWS_MAX: u64 = 100;
 
 /// In the order in which they run: reads come first, while all stores have the same content.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-pub enum Workload {
+pub(super) enum Workload {
     Load,
     Read,
     Scan,
@@ -49,7 +49,7 @@ pub enum Workload {
 
 /// The workers in Go and C++ use the same numbers.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Operation {
+pub(super) enum Operation {
     Get,
     Scan,
     /// Adds a new key to the next commit.
@@ -60,7 +60,7 @@ pub enum Operation {
 }
 
 #[derive(Clone, Copy)]
-pub struct Step {
+pub(super) struct Step {
     pub id: u64,
     /// The body of a write, or the row limit of a scan.
     pub argument: u32,
@@ -68,19 +68,19 @@ pub struct Step {
     pub is_timed: bool,
 }
 
-pub type Trace = Vec<Vec<Step>>;
+pub(super) type Trace = Vec<Vec<Step>>;
 
 impl Step {
-    pub const FULL_SCAN: Step =
+    pub(super) const FULL_SCAN: Step =
         Step { id: 0, argument: u32::MAX, operation: Operation::Scan, is_timed: true };
 
-    pub fn encode(&self) -> [u8; STEP_BYTES] {
+    pub(super) fn encode(&self) -> [u8; STEP_BYTES] {
         let flags = self.operation as u128 | u128::from(self.is_timed) << 8;
         (u128::from(self.id) | u128::from(self.argument) << 64 | flags << 96).to_le_bytes()
     }
 
     #[inline]
-    pub fn decode(bytes: [u8; STEP_BYTES]) -> Step {
+    pub(super) fn decode(bytes: [u8; STEP_BYTES]) -> Step {
         use Operation::*;
         let word = u128::from_le_bytes(bytes);
         let operation = [Get, Scan, Stage, Insert, Update, ReadModifyWrite][usize::from(bytes[12])];
@@ -89,11 +89,11 @@ impl Step {
 }
 
 impl Workload {
-    pub fn name(self) -> String {
+    pub(super) fn name(self) -> String {
         self.to_possible_value().expect("no variant is hidden").get_name().to_owned()
     }
 
-    pub fn title(self) -> &'static str {
+    pub(super) fn title(self) -> &'static str {
         match self {
             Self::Load => "random keys in batches; p99 of a commit",
             Self::Read => "uniform point reads, one thread",
@@ -116,7 +116,7 @@ impl Workload {
         }
     }
 
-    pub fn data_set(self) -> DataSet {
+    pub(super) fn data_set(self) -> DataSet {
         match self {
             Self::JsonLoad | Self::JsonRead => DataSet::Json,
             Self::ObjectsLoad | Self::ObjectsRead => DataSet::Objects,

@@ -22,7 +22,12 @@ const WIDTH: f64 = 640.0;
 const BAR: f64 = 22.0;
 const ROW: f64 = 30.0;
 
-pub fn page(about: &RunInfo<'_>, results: &RunResults, tables: &[Titled], goals: Option<&Titled>) -> String {
+pub(super) fn page(
+    about: &RunInfo<'_>,
+    results: &RunResults,
+    tables: &[Titled],
+    goals: Option<&Titled>,
+) -> String {
     let mut body = format!(
         "<h1>Cairn's engine beside other stores, values of {} bytes</h1>\n<ul>\n",
         about.settings.value_bytes

@@ -9,14 +9,14 @@ use super::{RunInfo, Titled, about_lines};
 use crate::store::BenchResult;
 
 /// The two marks, and the text between them.
-pub struct ReadmeSection {
+pub(crate) struct ReadmeSection {
     begin: String,
     end: String,
     text: String,
 }
 
 impl ReadmeSection {
-    pub fn new(name: &str, text: String) -> ReadmeSection {
+    pub(crate) fn new(name: &str, text: String) -> ReadmeSection {
         ReadmeSection {
             begin: format!("<!-- rivals {name}: begin -->"),
             end: format!("<!-- rivals {name}: end -->"),
@@ -25,7 +25,7 @@ impl ReadmeSection {
     }
 }
 
-pub fn section(about: &RunInfo<'_>, tables: &[Titled], goals: Option<&Titled>) -> ReadmeSection {
+pub(crate) fn section(about: &RunInfo<'_>, tables: &[Titled], goals: Option<&Titled>) -> ReadmeSection {
     let value = about.settings.value_bytes;
     let mut text = String::new();
     for line in about_lines(about) {
@@ -38,7 +38,7 @@ pub fn section(about: &RunInfo<'_>, tables: &[Titled], goals: Option<&Titled>) -
 }
 
 /// Returns `whole` with the new text between the marks. The first run with a value size adds its section at the end.
-pub fn replace(whole: &str, section: &ReadmeSection) -> BenchResult<String> {
+pub(crate) fn replace(whole: &str, section: &ReadmeSection) -> BenchResult<String> {
     let ReadmeSection { begin, end, text } = section;
     let missing = |mark| format!("benches/README.md has no mark {mark:?}");
     let Some((before, rest)) = whole.split_once(begin.as_str()) else {

@@ -6,8 +6,8 @@
 //! Never     measures or judges.
 
 mod html;
-pub mod markdown;
-pub mod table;
+pub(crate) mod markdown;
+pub(crate) mod table;
 
 use std::fs;
 use std::path::Path;
@@ -22,7 +22,7 @@ use crate::store::BenchResult;
 use self::table::TextTable;
 
 /// The run that the results belong to.
-pub struct RunInfo<'a> {
+pub(crate) struct RunInfo<'a> {
     pub settings: &'a Settings,
     pub entrants: &'a [Entrant],
     pub machine: String,
@@ -32,7 +32,7 @@ pub struct RunInfo<'a> {
 }
 
 /// Writes all reports.
-pub fn write(about: &RunInfo<'_>, results: &RunResults, target: &Path) -> BenchResult<()> {
+pub(crate) fn write(about: &RunInfo<'_>, results: &RunResults, target: &Path) -> BenchResult<()> {
     let tables = tables(about, results);
     println!();
     for (title, table) in &tables {
@@ -192,11 +192,11 @@ fn about_lines(about: &RunInfo<'_>) -> Vec<String> {
 const NAMED: [&str; 3] = [CAIRN, LMDB, BBOLT];
 
 /// Formats a ratio with two significant digits.
-pub fn ratio(x: f64) -> String {
+pub(crate) fn ratio(x: f64) -> String {
     if x < 0.1 { format!("{x:.3}") } else { format!("{x:.2}") }
 }
 
-pub fn rate(per_second: f64) -> String {
+pub(crate) fn rate(per_second: f64) -> String {
     match per_second {
         x if x >= 10e6 => format!("{:.1} M", x / 1e6),
         x if x >= 1e6 => format!("{:.2} M", x / 1e6),
@@ -206,7 +206,7 @@ pub fn rate(per_second: f64) -> String {
     }
 }
 
-pub fn bytes(bytes: u64) -> String {
+pub(crate) fn bytes(bytes: u64) -> String {
     match bytes {
         b if b >= 10 << 20 => format!("{:.0} MiB", b as f64 / f64::from(1 << 20)),
         b if b >= 1 << 20 => format!("{:.1} MiB", b as f64 / f64::from(1 << 20)),

@@ -8,23 +8,23 @@
 use cairn_cli::table::{self, Align, WidthUnit, markdown_row};
 
 #[derive(Clone, Debug)]
-pub struct TextTable {
+pub(crate) struct TextTable {
     head: Vec<String>,
     rows: Vec<Vec<String>>,
 }
 
 impl TextTable {
-    pub fn new(columns: &[&str]) -> TextTable {
+    pub(crate) fn new(columns: &[&str]) -> TextTable {
         TextTable { head: columns.iter().map(|&column| column.to_owned()).collect(), rows: Vec::new() }
     }
 
     /// Adds columns on the right.
-    pub fn columns(&mut self, more: &[&str]) {
+    pub(crate) fn columns(&mut self, more: &[&str]) {
         self.head.extend(more.iter().map(|&column| column.to_owned()));
     }
 
     /// Adds a row. Missing cells are empty.
-    pub fn row<C: AsRef<str>>(&mut self, cells: &[C]) {
+    pub(crate) fn row<C: AsRef<str>>(&mut self, cells: &[C]) {
         let mut row: Vec<String> = cells.iter().map(|cell| cell.as_ref().to_owned()).collect();
         row.resize(self.head.len(), String::new());
         self.rows.push(row);
@@ -35,7 +35,7 @@ impl TextTable {
     }
 
     /// Returns lines of aligned columns.
-    pub fn aligned(&self) -> String {
+    pub(crate) fn aligned(&self) -> String {
         let align = |column| if self.is_text(column) { Align::Left } else { Align::Right };
         let aligns: Vec<Align> = (0..self.head.len()).map(align).collect();
         let mut rows = vec![self.head.clone()];
@@ -44,13 +44,13 @@ impl TextTable {
         text.lines().map(|line| format!("  {line}\n")).collect()
     }
 
-    pub fn markdown(&self) -> String {
+    pub(crate) fn markdown(&self) -> String {
         let rule = |column| if self.is_text(column) { "---" } else { "--:" };
         let rules: Vec<String> = (0..self.head.len()).map(rule).map(str::to_owned).collect();
         [&self.head, &rules].into_iter().chain(&self.rows).map(|row| markdown_row(row)).collect()
     }
 
-    pub fn html(&self) -> String {
+    pub(crate) fn html(&self) -> String {
         let line = |row: &Vec<String>, tag: &str| {
             let cell = |(column, cell): (usize, &String)| {
                 let class = if self.is_text(column) { "" } else { " class=n" };
@@ -63,7 +63,7 @@ impl TextTable {
     }
 }
 
-pub fn escape(text: &str) -> String {
+pub(crate) fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 

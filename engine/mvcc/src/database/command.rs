@@ -48,21 +48,21 @@ pub(super) enum Request {
 }
 
 impl Command {
-    pub fn begin() -> Command {
+    pub(super) fn begin() -> Command {
         Command { request: Request::Begin, entry: Bytes::new() }
     }
 
-    pub fn compact(revision: i64) -> Command {
+    pub(super) fn compact(revision: i64) -> Command {
         let mut compaction = Vec::new();
         field(&mut compaction, REVISION, revision);
         Command::of_message(COMPACTION, &compaction)
     }
 
-    pub fn skip_revision() -> Command {
+    pub(super) fn skip_revision() -> Command {
         Command::of_message(COMPACTION, &[SKIP, 1])
     }
 
-    pub fn has_put(&self) -> bool {
+    pub(super) fn has_put(&self) -> bool {
         let Request::Txn(txn) = &self.request else { return false };
         txn.success.iter().any(|write| matches!(write, Op::Put(_)))
     }
@@ -81,15 +81,15 @@ impl Command {
 pub(super) struct EncodedWrites(Vec<u8>);
 
 impl EncodedWrites {
-    pub fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         self.0.len()
     }
 
-    pub fn put(&mut self, key: &[u8], value: &[u8]) {
+    pub(super) fn put(&mut self, key: &[u8], value: &[u8]) {
         self.push(PUT, key, value);
     }
 
-    pub fn delete(&mut self, keys: &KeyRange) {
+    pub(super) fn delete(&mut self, keys: &KeyRange) {
         let end: &[u8] = match &keys.end {
             RangeEnd::Single => b"",
             RangeEnd::FromKey => b"\0",
@@ -101,7 +101,7 @@ impl EncodedWrites {
         self.push(DELETE_RANGE, &keys.key, end);
     }
 
-    pub fn to_command(&self) -> Command {
+    pub(super) fn to_command(&self) -> Command {
         Command::of_message(TXN, &self.0)
     }
 
@@ -127,7 +127,7 @@ fn begin_field(out: &mut Vec<u8>, tag: u8, content_bytes: usize) {
 
 impl Request {
     /// Returns `None` for an entry with any other field.
-    pub fn decode(entry: &Bytes) -> Option<Request> {
+    pub(super) fn decode(entry: &Bytes) -> Option<Request> {
         let mut rest = &entry[..];
         let Some(&tag) = rest.first() else { return Some(Request::Begin) };
         let mut message = take_bytes(&mut rest, tag)?;

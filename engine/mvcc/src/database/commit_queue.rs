@@ -33,7 +33,7 @@ struct QueueState<W, R> {
 }
 
 impl<W, R: Clone> CommitQueue<W, R> {
-    pub fn new(wal_dir: &Path) -> Self {
+    pub(super) fn new(wal_dir: &Path) -> Self {
         CommitQueue {
             state: Mutex::new(QueueState {
                 writes: Vec::new(),
@@ -46,12 +46,12 @@ impl<W, R: Clone> CommitQueue<W, R> {
         }
     }
 
-    pub fn has_failed(&self) -> bool {
+    pub(super) fn has_failed(&self) -> bool {
         self.failure.get().is_some()
     }
 
     /// Returns the result of `write`, after this thread or another one has called `commit` for its group.
-    pub fn submit(&self, write: W, commit: impl FnOnce(Vec<W>) -> GroupResult<R>) -> Result<R> {
+    pub(super) fn submit(&self, write: W, commit: impl FnOnce(Vec<W>) -> GroupResult<R>) -> Result<R> {
         let mut state = self.state.lock();
         let place = state.writes.len();
         state.writes.push(write);

@@ -33,7 +33,7 @@ pub(super) struct DiskGuard {
 
 impl DiskGuard {
     /// Returns for each command whether the disk has room for it.
-    pub fn admit(
+    pub(super) fn admit(
         &mut self,
         group: &[Command],
         files: &StoreFiles,
@@ -103,7 +103,7 @@ impl DiskGuard {
 
     /// A compaction keeps the tombstones of its own revision. They can be what fills the disk, and then no put can make a
     /// later revision. So a compaction of all history on a full disk makes an empty one.
-    pub fn widen_compaction(&self, next: &mut Command, files: &StoreFiles) {
+    pub(super) fn widen_compaction(&self, next: &mut Command, files: &StoreFiles) {
         if let Request::Compact(revision) = next.request
             && revision == files.db.view().stamp() as i64
             && (self.was_last_put_refused || files.writable_bytes() < UNMEASURED_PUT_BYTES_MAX)

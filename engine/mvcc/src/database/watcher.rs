@@ -35,19 +35,19 @@ struct SignalState {
 }
 
 impl RevisionSignal {
-    pub fn new(revision: i64) -> RevisionSignal {
+    pub(super) fn new(revision: i64) -> RevisionSignal {
         RevisionSignal {
             state: Mutex::new(SignalState { revision, is_closed: false }),
             changed: Condvar::new(),
         }
     }
 
-    pub fn announce(&self, revision: i64) {
+    pub(super) fn announce(&self, revision: i64) {
         self.state.lock().revision = revision;
         self.changed.notify_all();
     }
 
-    pub fn close(&self) {
+    pub(super) fn close(&self) {
         self.state.lock().is_closed = true;
         self.changed.notify_all();
     }

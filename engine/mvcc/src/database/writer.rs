@@ -64,7 +64,7 @@ struct LockedStore {
 
 impl Writer {
     /// Replays the WAL, and starts the background thread.
-    pub fn start(files: StoreFiles) -> Result<(Writer, Reader)> {
+    pub(super) fn start(files: StoreFiles) -> Result<(Writer, Reader)> {
         // On a full disk, the next checkpoint makes that slot.
         had_space(files.db.ensure_fallback_slot())?;
         let store = Store::open(files.db.clone())?.without_compaction_hashes();
@@ -90,7 +90,7 @@ impl Writer {
         Ok((writer, reader))
     }
 
-    pub fn commit(&self, group: Vec<Command>) -> Result<Vec<CommandResult>> {
+    pub(super) fn commit(&self, group: Vec<Command>) -> Result<Vec<CommandResult>> {
         if let Some(failure) = self.upkeep.failure() {
             return Err(failure);
         }
@@ -168,7 +168,7 @@ impl Writer {
     }
 
     /// Returns the revision of the backup.
-    pub fn backup(&self, file: &Path) -> Result<i64> {
+    pub(super) fn backup(&self, file: &Path) -> Result<i64> {
         let _turn = self.backup_turn.lock();
         let view = self.files.db.view();
         let applied_index = view.meta().applied_index;
@@ -179,7 +179,7 @@ impl Writer {
         Ok(self.files.backup(file, applied_index)?.max(revision) as i64)
     }
 
-    pub fn close(&mut self) -> Result<()> {
+    pub(super) fn close(&mut self) -> Result<()> {
         self.upkeep.close()
     }
 

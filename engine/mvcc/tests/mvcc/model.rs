@@ -13,7 +13,7 @@ use cairn_mvcc::{
 };
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Pair {
+pub(crate) struct Pair {
     pub key: Bytes,
     pub create: i64,
     pub modified: i64,
@@ -32,7 +32,7 @@ fn varint(out: &mut Vec<u8>, mut n: u64) {
 
 impl Pair {
     /// Returns the message as protobuf writes it.
-    pub fn message(&self) -> Bytes {
+    pub(crate) fn message(&self) -> Bytes {
         let mut out = Vec::new();
         let numbers = [(2, self.create), (3, self.modified), (4, self.version)];
         let bytes = |out: &mut Vec<u8>, field: u64, bytes: &[u8]| {
@@ -57,7 +57,7 @@ impl Pair {
 }
 
 #[derive(Clone, Debug)]
-pub struct Change {
+pub(crate) struct Change {
     pub at: Revision,
     pub key: Bytes,
     /// `None` for a deletion.
@@ -65,10 +65,10 @@ pub struct Change {
 }
 
 /// Why the model refuses a request: the name of the error's variant.
-pub type RpcError = &'static str;
+pub(crate) type RpcError = &'static str;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct RangeAnswer {
+pub(crate) struct RangeAnswer {
     pub revision: i64,
     pub kvs: Vec<Bytes>,
     pub count: i64,
@@ -76,7 +76,7 @@ pub struct RangeAnswer {
 }
 
 /// Converts an error of the store into the model's form.
-pub fn name(error: &OpError) -> RpcError {
+pub(crate) fn name(error: &OpError) -> RpcError {
     match error {
         OpError::KeyNotFound => "KeyNotFound",
         OpError::LeaseNotFound => "LeaseNotFound",
@@ -87,22 +87,22 @@ pub fn name(error: &OpError) -> RpcError {
 }
 
 /// Converts an answer of the store into the model's form.
-pub fn ranged(done: RangeDone) -> RangeAnswer {
+pub(crate) fn ranged(done: RangeDone) -> RangeAnswer {
     RangeAnswer { revision: done.revision, kvs: done.kvs, count: done.count, more: done.more }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Answer {
+pub(crate) enum Answer {
     Range(RangeAnswer),
     Put { revision: i64, prev: Option<Bytes> },
     Delete { revision: i64, deleted: i64, prev: Vec<Bytes> },
     Txn { revision: i64, succeeded: bool, responses: Vec<Answer> },
 }
 
-pub type State = BTreeMap<Bytes, Pair>;
+pub(crate) type State = BTreeMap<Bytes, Pair>;
 
 #[derive(Clone, Debug)]
-pub struct Model {
+pub(crate) struct Model {
     pub changes: Vec<Change>,
     pub state: State,
     pub revision: i64,
@@ -113,7 +113,7 @@ pub struct Model {
 }
 
 impl Model {
-    pub fn new() -> Model {
+    pub(crate) fn new() -> Model {
         Model {
             changes: Vec::new(),
             state: State::new(),
@@ -143,7 +143,7 @@ impl Model {
         self.changes.push(Change { at, key: key.clone(), pair });
     }
 
-    pub fn state_at(&self, at: Revision) -> State {
+    pub(crate) fn state_at(&self, at: Revision) -> State {
         let mut state = State::new();
         for change in self.changes.iter().filter(|change| change.at <= at) {
             match &change.pair {
@@ -155,7 +155,7 @@ impl Model {
     }
 
     /// Checks an explicit revision of a plain range.
-    pub fn readable(&self, revision: i64) -> Result<(), RpcError> {
+    pub(crate) fn readable(&self, revision: i64) -> Result<(), RpcError> {
         match revision {
             n if n <= 0 => Ok(()),
             n if n > self.revision => Err("FutureRevision"),
@@ -164,7 +164,7 @@ impl Model {
         }
     }
 
-    pub fn range(&self, op: &RangeOp) -> Result<RangeAnswer, RpcError> {
+    pub(crate) fn range(&self, op: &RangeOp) -> Result<RangeAnswer, RpcError> {
         self.readable(op.revision)?;
         let at = if op.revision > 0 { op.revision } else { self.revision };
         Ok(range(&self.state_at(Revision { main: at, sub: i64::MAX }), op, self.revision))
@@ -174,7 +174,7 @@ impl Model {
         lease == 0 || self.leases.contains(&lease)
     }
 
-    pub fn put(&mut self, op: &PutOp) -> Result<Answer, RpcError> {
+    pub(crate) fn put(&mut self, op: &PutOp) -> Result<Answer, RpcError> {
         if !op.lease.is_none_or(|lease| self.lease_exists(lease)) {
             return Err("LeaseNotFound");
         }
@@ -203,7 +203,7 @@ impl Model {
         Answer::Put { revision: self.under_way(), prev }
     }
 
-    pub fn delete(&mut self, op: &DeleteOp) -> Answer {
+    pub(crate) fn delete(&mut self, op: &DeleteOp) -> Answer {
         let response = self.run_delete(op);
         self.end();
         response
@@ -219,11 +219,11 @@ impl Model {
         Answer::Delete { revision: self.under_way(), deleted: hit.len() as i64, prev }
     }
 
-    pub fn keys_of_lease(&self, lease: i64) -> Vec<Bytes> {
+    pub(crate) fn keys_of_lease(&self, lease: i64) -> Vec<Bytes> {
         self.state.values().filter(|pair| pair.lease == lease).map(|pair| pair.key.clone()).collect()
     }
 
-    pub fn revoke(&mut self, lease: i64) -> i64 {
+    pub(crate) fn revoke(&mut self, lease: i64) -> i64 {
         self.leases.remove(&lease);
         for key in self.keys_of_lease(lease) {
             self.change(&key, None);
@@ -232,7 +232,7 @@ impl Model {
         self.revision
     }
 
-    pub fn compact(&mut self, revision: i64) -> Result<(), RpcError> {
+    pub(crate) fn compact(&mut self, revision: i64) -> Result<(), RpcError> {
         if revision <= self.compact {
             return Err("Compacted");
         }
@@ -243,7 +243,7 @@ impl Model {
         Ok(())
     }
 
-    pub fn txn(&mut self, op: &TxnOp) -> Result<Answer, RpcError> {
+    pub(crate) fn txn(&mut self, op: &TxnOp) -> Result<Answer, RpcError> {
         let before = self.state.clone();
         let mut deleted = Vec::new();
         self.check(op, &before, &mut deleted)?;
@@ -296,7 +296,7 @@ impl Model {
     }
 
     /// Returns the events that watchers of `ranges` get from revision `from` on.
-    pub fn history(&self, ranges: &[KeyRange], from: i64) -> Vec<(Revision, bool, Bytes)> {
+    pub(crate) fn history(&self, ranges: &[KeyRange], from: i64) -> Vec<(Revision, bool, Bytes)> {
         let told = |change: &&Change| {
             let superseded = change.at.main == self.compact
                 && self.changes.iter().any(|later| {
@@ -313,7 +313,7 @@ impl Model {
 
     /// Computes a hash (HASH-3 to HASH-9). With `of_compaction`, computes the hash that a compaction at `revision`
     /// leaves.
-    pub fn hash(&self, revision: i64, compact: i64, of_compaction: bool) -> u32 {
+    pub(crate) fn hash(&self, revision: i64, compact: i64, of_compaction: bool) -> u32 {
         let end = |main| Revision { main, sub: i64::MAX };
         let is_last = |change: &Change, at: Revision| {
             !self
@@ -349,7 +349,7 @@ impl Model {
     }
 
     /// Returns the stored bytes of the newest revision of each live key: revision, mark, message.
-    pub fn live_bytes(&self) -> i64 {
+    pub(crate) fn live_bytes(&self) -> i64 {
         self.state.values().map(|pair| 17 + pair.message().len() as i64).sum()
     }
 }
@@ -403,7 +403,7 @@ fn satisfies(compare: &Compare, pair: &Pair) -> bool {
 }
 
 /// Answers a range from a state (KV-10 to KV-22).
-pub fn range(state: &State, op: &RangeOp, revision: i64) -> RangeAnswer {
+pub(crate) fn range(state: &State, op: &RangeOp, revision: i64) -> RangeAnswer {
     let mut pairs: Vec<Pair> = state.values().filter(|pair| op.keys.contains(&pair.key)).cloned().collect();
     let count = pairs.len() as i64;
     if op.count_only {

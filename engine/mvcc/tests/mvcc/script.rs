@@ -28,12 +28,12 @@ use expect_test::Expect;
 use crate::world::World;
 
 /// Runs a script on a new store, and compares all answers.
-pub fn check(script: &str, want: Expect) {
+pub(crate) fn check(script: &str, want: Expect) {
     want.assert_eq(&run(&mut World::new(), script));
 }
 
 /// Runs a script. Returns one line of output for each request.
-pub fn run(world: &mut World, script: &str) -> String {
+pub(crate) fn run(world: &mut World, script: &str) -> String {
     let mut out = String::new();
     for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let response = one(world, line).unwrap_or_else(|error| format!("error: {error}"));
@@ -382,7 +382,7 @@ fn show_range(done: &RangeDone) -> String {
 }
 
 /// Prints `key=value(create,mod,version)`, with the lease if the pair has one.
-pub fn show_kv(message: &[u8]) -> String {
+pub(crate) fn show_kv(message: &[u8]) -> String {
     let kv = KvRef::decode(message).expect("a pair of the store");
     let lease = if kv.lease == 0 { String::new() } else { format!(",l{}", kv.lease) };
     let figures = format!("{},{},{}{lease}", kv.create, kv.modified, kv.version);

@@ -19,9 +19,9 @@ use cairn_mvcc::{
 const DIR: &str = "/member";
 
 /// A request that can be applied again.
-pub type Request = Arc<dyn Fn(&mut Batch<'_>, &dyn Fn(i64) -> bool) -> Result<OpDone, OpError>>;
+pub(crate) type Request = Arc<dyn Fn(&mut Batch<'_>, &dyn Fn(i64) -> bool) -> Result<OpDone, OpError>>;
 
-pub struct World {
+pub(crate) struct World {
     disk: SimVfs,
     /// The logged requests, with the leases at their time. The position is the log index minus one.
     log: Vec<(Request, BTreeSet<i64>)>,
@@ -32,7 +32,7 @@ pub struct World {
 }
 
 /// Returns options with which a few hundred keys split and merge nodes.
-pub fn tiny(disk: &SimVfs) -> Options {
+pub(crate) fn tiny(disk: &SimVfs) -> Options {
     let mut options = Options::default();
     options.vfs = Arc::new(disk.clone());
     options.map_reserve = 1 << 20;
@@ -43,34 +43,34 @@ pub fn tiny(disk: &SimVfs) -> Options {
 }
 
 impl World {
-    pub fn new() -> World {
+    pub(crate) fn new() -> World {
         let disk = SimVfs::new();
         let db = Db::create(Path::new(DIR), SCHEMA, InstallId(7), tiny(&disk)).expect("a new store");
         let store = Store::open(db.clone()).expect("opens");
         World { disk, log: Vec::new(), db: Some(db), store: Some(store), leases: BTreeSet::new(), applied: 0 }
     }
 
-    pub fn store(&self) -> &Store {
+    pub(crate) fn store(&self) -> &Store {
         self.store.as_ref().expect("open between steps")
     }
 
-    pub fn db(&self) -> &Db {
+    pub(crate) fn db(&self) -> &Db {
         self.db.as_ref().expect("open between steps")
     }
 
     /// Returns the state in the newest checkpoint, as a process sees it that only reads the disk.
-    pub fn stored(&self) -> InspectedStore {
+    pub(crate) fn stored(&self) -> InspectedStore {
         let vfs: Arc<dyn Vfs> = Arc::new(self.disk.clone());
         let looked = inspect::Store::open(&vfs, Path::new(DIR), SCHEMA).expect("opens beside the writer");
         InspectedStore::new(looked.view()).expect("reads")
     }
 
-    pub fn reader(&self) -> Reader {
+    pub(crate) fn reader(&self) -> Reader {
         self.store().reader()
     }
 
     /// Applies one batch. It is committed even if a request in it is refused.
-    pub fn apply<T>(
+    pub(crate) fn apply<T>(
         &mut self,
         requests: impl FnOnce(&mut Batch<'_>, &dyn Fn(i64) -> bool) -> Result<T, OpError>,
     ) -> (Result<T, OpError>, Vec<Arc<RevisionEvents>>) {
@@ -83,14 +83,14 @@ impl World {
     }
 
     /// Applies a request and logs it, so that it survives [`lose_power`](World::lose_power).
-    pub fn log(&mut self, request: &Request) -> (Result<OpDone, OpError>, Vec<Arc<RevisionEvents>>) {
+    pub(crate) fn log(&mut self, request: &Request) -> (Result<OpDone, OpError>, Vec<Arc<RevisionEvents>>) {
         self.log.push((Arc::clone(request), self.leases.clone()));
         self.apply(|batch, leases| request(batch, leases))
     }
 
     /// Loses everything that the disk had not synced, opens the rest, and applies the log after it. All earlier
     /// requests must have come through [`log`](World::log). Returns how many were applied again.
-    pub fn lose_power(&mut self) -> usize {
+    pub(crate) fn lose_power(&mut self) -> usize {
         assert_eq!(self.log.len() as u64, self.applied, "every request was logged");
         self.store = None;
         self.db = None;
@@ -110,18 +110,18 @@ impl World {
         again.len()
     }
 
-    pub fn checkpoint(&self) {
+    pub(crate) fn checkpoint(&self) {
         self.db().checkpoint().expect("makes a checkpoint");
     }
 
     /// Runs one step of the purge.
-    pub fn purge_step(&mut self, entries: usize, break_holds: bool) -> PurgeProgress {
+    pub(crate) fn purge_step(&mut self, entries: usize, break_holds: bool) -> PurgeProgress {
         let store = self.store.as_mut().expect("open between steps");
         store.purge_step(PurgeBudget { entries, break_holds }).expect("purges")
     }
 
     /// Purges everything possible, with the necessary checkpoints.
-    pub fn purge(&mut self) -> PurgeProgress {
+    pub(crate) fn purge(&mut self) -> PurgeProgress {
         let mut last = PurgeProgress::Idle;
         loop {
             match self.purge_step(100, false) {
@@ -136,7 +136,7 @@ impl World {
     }
 
     /// Ends the process cleanly, with everything in the tree file, and starts another.
-    pub fn reopen(&mut self) {
+    pub(crate) fn reopen(&mut self) {
         self.checkpoint();
         self.db().confirm().expect("syncs");
         self.store = None;

@@ -30,7 +30,7 @@ use tokio::{
 use tonic::{Code, Status};
 
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub enum MemberHealth {
+pub(crate) enum MemberHealth {
     Well,
     Down,
     /// Accepts connections, and sends nothing.
@@ -65,7 +65,7 @@ const SLOW_LINK_BYTES_PER_S: f64 = 250_000.0;
 /// The buffers before a slow link take this much at once, and the member's windows allow it.
 const BUFFER_BYTES: u32 = 8 << 20;
 
-pub struct FakeMember {
+pub(crate) struct FakeMember {
     pub health: watch::Sender<MemberHealth>,
     streams_max: u32,
     /// The methods of all calls that have arrived, except probes.
@@ -82,10 +82,10 @@ pub struct FakeMember {
     pub watched_from: Mutex<Vec<i64>>,
 }
 
-pub struct FakeCluster(pub Vec<Arc<FakeMember>>);
+pub(crate) struct FakeCluster(pub Vec<Arc<FakeMember>>);
 
 impl FakeCluster {
-    pub fn start(healths: &[MemberHealth], streams_max: u32) -> (Arc<FakeCluster>, Channel) {
+    pub(crate) fn start(healths: &[MemberHealth], streams_max: u32) -> (Arc<FakeCluster>, Channel) {
         let member = |health: &MemberHealth| {
             let (calls, connections, token) = Default::default();
             Arc::new(FakeMember {
@@ -106,14 +106,14 @@ impl FakeCluster {
     }
 
     /// Starts well members behind slow links.
-    pub fn distant(size: usize, round_trip: Duration) -> (Arc<FakeCluster>, Channel) {
+    pub(crate) fn distant(size: usize, round_trip: Duration) -> (Arc<FakeCluster>, Channel) {
         let (cluster, channel) = FakeCluster::start(&vec![MemberHealth::Well; size], 100);
         cluster.0.iter().for_each(|member| *lock(&member.round_trip) = Some(round_trip));
         (cluster, channel)
     }
 
     /// Starts well members, and waits until each has served a call.
-    pub async fn connected(size: usize) -> (Arc<FakeCluster>, Channel) {
+    pub(crate) async fn connected(size: usize) -> (Arc<FakeCluster>, Channel) {
         let (cluster, channel) = FakeCluster::start(&vec![MemberHealth::Well; size], 100);
         while cluster.count("Range").contains(&0) {
             get(&channel).await.expect("all are well");
@@ -123,7 +123,7 @@ impl FakeCluster {
     }
 
     /// Starts two well members behind one endpoint, and connects to the first. The next dial reaches the second.
-    pub async fn balanced() -> (Arc<FakeCluster>, Channel) {
+    pub(crate) async fn balanced() -> (Arc<FakeCluster>, Channel) {
         let (cluster, _) = FakeCluster::start(&[MemberHealth::Well; 2], 100);
         let channel = cluster.through_balancer();
         channel.connect().await.expect("it is well");
@@ -131,19 +131,19 @@ impl FakeCluster {
     }
 
     /// Returns a channel whose only endpoint leads to the member with the fewest connections so far.
-    pub fn through_balancer(self: &Arc<Self>) -> Channel {
+    pub(crate) fn through_balancer(self: &Arc<Self>) -> Channel {
         let options = ConnectionOptions::default().with_balanced_endpoints();
         Channel::new(vec![Endpoint::new("unix:balancer")], self.clone(), options)
     }
 
-    pub fn count(&self, method: &str) -> Vec<usize> {
+    pub(crate) fn count(&self, method: &str) -> Vec<usize> {
         self.0
             .iter()
             .map(|member| lock(&member.calls).iter().filter(|call| *call == method).count())
             .collect()
     }
 
-    pub fn set(&self, member: usize, health: MemberHealth) {
+    pub(crate) fn set(&self, member: usize, health: MemberHealth) {
         self.0[member].health.send_replace(health);
     }
 }
@@ -208,7 +208,7 @@ async fn carry(
 }
 
 impl FakeMember {
-    pub async fn run(self: Arc<Self>, io: DuplexStream) {
+    pub(crate) async fn run(self: Arc<Self>, io: DuplexStream) {
         let mut health = self.health.subscribe();
         let mut serving = Box::pin(self.clone().serve(io));
         let stop = async {
@@ -342,19 +342,19 @@ impl FakeMember {
     }
 }
 
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("nothing panics under this lock")
 }
 
-pub async fn get(channel: &Channel) -> Result<(), Status> {
+pub(crate) async fn get(channel: &Channel) -> Result<(), Status> {
     KvClient::new(channel.clone()).range(pb::RangeRequest::default()).await.map(drop)
 }
 
-pub async fn put(channel: &Channel) -> Result<(), Status> {
+pub(crate) async fn put(channel: &Channel) -> Result<(), Status> {
     KvClient::new(channel.clone()).put(pb::PutRequest::default()).await.map(drop)
 }
 
-pub async fn watch(channel: &Channel) -> tonic::Streaming<pb::WatchResponse> {
+pub(crate) async fn watch(channel: &Channel) -> tonic::Streaming<pb::WatchResponse> {
     let requests = stream::iter([pb::WatchRequest::default()]).chain(stream::pending());
     let mut responses =
         WatchClient::new(channel.clone()).watch(requests).await.expect("a stream").into_inner();
@@ -362,6 +362,6 @@ pub async fn watch(channel: &Channel) -> tonic::Streaming<pb::WatchResponse> {
     responses
 }
 
-pub fn with_password(channel: &Channel) -> Channel {
+pub(crate) fn with_password(channel: &Channel) -> Channel {
     channel.with_credentials(Credentials::Password { user: "u".into(), password: "p".into() })
 }

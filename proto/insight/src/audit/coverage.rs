@@ -74,7 +74,7 @@ enum GapCause {
 }
 
 impl Stretch {
-    pub fn new(mark: AuditMark, time_ms: i64) -> Stretch {
+    pub(super) fn new(mark: AuditMark, time_ms: i64) -> Stretch {
         Stretch {
             mark,
             begin_ms: time_ms,
@@ -87,16 +87,16 @@ impl Stretch {
         }
     }
 
-    pub fn is_of_run(&self, mark: &AuditMark) -> bool {
+    pub(crate) fn is_of_run(&self, mark: &AuditMark) -> bool {
         self.mark.series == mark.series && self.mark.run == mark.run
     }
 
-    pub fn first_line(&self) -> u64 {
+    pub(super) fn first_line(&self) -> u64 {
         self.mark.line - self.lines_before
     }
 
     /// Returns the number of the line that must follow.
-    pub fn end_line(&self) -> u64 {
+    pub(crate) fn end_line(&self) -> u64 {
         self.mark.line.saturating_add(1 + self.lines)
     }
 

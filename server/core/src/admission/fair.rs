@@ -147,7 +147,7 @@ impl<T> FairQueue<T> {
     }
 
     /// Returns the cost of the item that [`FairQueue::pop`] would return.
-    pub fn next_cost(&self) -> Option<u64> {
+    pub(crate) fn next_cost(&self) -> Option<u64> {
         self.groups.next_cost()
     }
 

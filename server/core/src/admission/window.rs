@@ -80,28 +80,28 @@ fn least(a: Option<u64>, b: Option<u64>) -> Option<u64> {
 }
 
 impl BacklogWindow {
-    pub fn bytes(&self) -> u64 {
+    pub(super) fn bytes(&self) -> u64 {
         if self.probe_rounds.is_some() { PROBE_BYTES } else { self.bytes }
     }
 
     /// Returns true if another write may follow `admitted` bytes. The last one may reach beyond the window.
-    pub fn admits(&mut self, admitted: u64) -> bool {
+    pub(super) fn admits(&mut self, admitted: u64) -> bool {
         let is_full = admitted >= self.bytes();
         self.was_full |= is_full;
         !is_full
     }
 
-    pub fn begin(&self, now_us: u64) -> AdmissionSample {
+    pub(super) fn begin(&self, now_us: u64) -> AdmissionSample {
         AdmissionSample { admitted_us: now_us, applied_bytes: self.applied_bytes }
     }
 
     /// Begins a batch.
-    pub fn count_applied(&mut self, bytes: u64) {
+    pub(crate) fn count_applied(&mut self, bytes: u64) {
         self.applied_bytes += bytes;
     }
 
     /// Notes a write of the batch.
-    pub fn measure(&mut self, now_us: u64, sample: AdmissionSample, cost: u64) {
+    pub(super) fn measure(&mut self, now_us: u64, sample: AdmissionSample, cost: u64) {
         self.newest_us = self.newest_us.max(Some(sample.admitted_us));
         if self.applied_bytes - sample.applied_bytes <= LITTLE_BACKLOG_BYTES + cost {
             self.batch_base_us = least(self.batch_base_us, Some(now_us.saturating_sub(sample.admitted_us)));
@@ -109,7 +109,7 @@ impl BacklogWindow {
     }
 
     /// Ends a batch.
-    pub fn adjust(&mut self, now_us: u64, is_shared: bool) {
+    pub(super) fn adjust(&mut self, now_us: u64, is_shared: bool) {
         if let Some(base_us) = self.batch_base_us.take() {
             self.period.base_us = least(self.period.base_us, Some(base_us));
             self.period.batches = self.period.batches.saturating_add(1);

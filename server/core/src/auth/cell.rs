@@ -50,7 +50,7 @@ impl AuthCell {
         change(&mut self.tokens.write())
     }
 
-    pub fn end_tokens(&self, ended: &EndedTokens) {
+    pub(crate) fn end_tokens(&self, ended: &EndedTokens) {
         match ended {
             EndedTokens::None => {}
             EndedTokens::Of(user) => self.change_tokens(|tokens| tokens.end_of(user)),

@@ -85,7 +85,7 @@ pub fn encode_base64(bytes: &[u8]) -> String {
 }
 
 /// Decodes the output of [`encode_base64`]. Skips line ends, as Go does. Returns `None` for other text.
-pub fn decode_base64(text: &str) -> Option<Vec<u8>> {
+pub(crate) fn decode_base64(text: &str) -> Option<Vec<u8>> {
     let digits: Vec<u8> = text.bytes().filter(|byte| !matches!(byte, b'\r' | b'\n')).collect();
     BASE64.decode(digits).ok()
 }

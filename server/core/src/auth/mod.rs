@@ -227,7 +227,7 @@ impl Auth {
 
     /// Checks that an entry may issue a token for this user. The proposer compared the password before it proposed
     /// the entry.
-    pub fn check_issue(&self, user: &str) -> Result<(), RpcError> {
+    pub(crate) fn check_issue(&self, user: &str) -> Result<(), RpcError> {
         match self.password_hash(user) {
             Ok(Some(_)) => Ok(()),
             Ok(None) | Err(errors::NO_PASSWORD_USER) => Err(errors::AUTH_FAILED),

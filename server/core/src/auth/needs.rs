@@ -54,7 +54,7 @@ impl Grants<'_> {
 }
 
 /// Returns the first key of a lease at or after a given key.
-pub type NextAttached<'a, E> = &'a mut dyn FnMut(i64, &[u8]) -> Result<Option<Bytes>, E>;
+pub(crate) type NextAttached<'a, E> = &'a mut dyn FnMut(i64, &[u8]) -> Result<Option<Bytes>, E>;
 
 /// Returns all keys of a lease.
 pub type Attached<'a, E> = &'a mut dyn FnMut(i64) -> Result<Vec<Bytes>, E>;

@@ -38,7 +38,7 @@ impl Interval {
 
 /// A set of keys.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Intervals(Vec<Interval>);
+pub(crate) struct Intervals(Vec<Interval>);
 
 impl Intervals {
     fn new(mut intervals: Vec<Interval>) -> Intervals {
@@ -67,7 +67,7 @@ impl Intervals {
     }
 
     /// Returns whether the set covers every key of a range. An inverted range has no keys, so only its start counts.
-    pub fn cover(&self, key: &[u8], range_end: &[u8]) -> bool {
+    pub(crate) fn cover(&self, key: &[u8], range_end: &[u8]) -> bool {
         let at = self.0.partition_point(|interval| interval.start[..] <= *key);
         let Some(interval) = at.checked_sub(1).map(|at| &self.0[at]) else { return false };
         match &interval.end {
@@ -81,7 +81,7 @@ impl Intervals {
 
 /// How far permissions reach from a given key.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Coverage {
+pub(crate) enum Coverage {
     /// The permissions do not cover the key itself.
     Nowhere,
     /// The permissions cover all keys up to this one, which is excluded.
@@ -129,12 +129,12 @@ impl Rights {
     }
 
     /// Returns how far the user may read from this key on without a gap.
-    pub fn read_coverage(&self, key: &[u8]) -> Coverage {
+    pub(crate) fn read_coverage(&self, key: &[u8]) -> Coverage {
         if self.root { Coverage::Everywhere } else { self.read.coverage(key) }
     }
 
     /// Returns how far the user may write from this key on without a gap.
-    pub fn write_coverage(&self, key: &[u8]) -> Coverage {
+    pub(crate) fn write_coverage(&self, key: &[u8]) -> Coverage {
         if self.root { Coverage::Everywhere } else { self.write.coverage(key) }
     }
 }

@@ -148,7 +148,7 @@ impl Tokens {
         Some(known.user.clone())
     }
 
-    pub fn end_all(&mut self) {
+    pub(crate) fn end_all(&mut self) {
         self.known.clear();
         self.by_user.clear();
     }

@@ -131,7 +131,7 @@ pub struct Lessor {
 }
 
 /// Returns the shortest TTL: one and a half election timeouts, in whole seconds (LEASE-4).
-pub fn min_ttl_s(heartbeat_ms: u64, election_ms: u64) -> i64 {
+pub(crate) fn min_ttl_s(heartbeat_ms: u64, election_ms: u64) -> i64 {
     let ticks = election_ms / heartbeat_ms.max(1);
     let ms = (3 * ticks / 2) * heartbeat_ms;
     i64::try_from(ms.div_ceil(1000)).unwrap_or(MAX_TTL_S)
@@ -177,10 +177,6 @@ impl Lessor {
 
     pub fn is_empty(&self) -> bool {
         self.leases.is_empty()
-    }
-
-    pub fn is_primary(&self) -> bool {
-        self.primary
     }
 
     /// Loads a stored lease at the start. Raises TTLs below the minimum (LEASE-10).
@@ -398,7 +394,7 @@ impl Lessor {
 
     /// Makes [`Lessor::expired`] return leases again at once. The caller uses this when the reason for which their
     /// revokes were refused is gone.
-    pub fn retry_ends(&mut self) {
+    pub(crate) fn retry_ends(&mut self) {
         for lease in self.leases.values_mut() {
             lease.revoking_until_ms = 0;
         }

@@ -53,7 +53,7 @@ const _: () = assert!(LIMITS_MAX == 1000 && NAME_BYTES_MAX == 256, "the texts ab
 /// What a limit applies to.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Enumeration)]
 #[repr(i32)]
-pub enum SubjectKind {
+pub(crate) enum SubjectKind {
     Unknown = 0,
     Prefix = 1,
     User = 2,

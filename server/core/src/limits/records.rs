@@ -20,7 +20,7 @@ const KEY_PREFIX: &[u8] = b"limit/";
 
 /// A limit, and for a prefix its meter.
 #[derive(Clone, PartialEq, Message)]
-pub struct LimitRecord {
+pub(crate) struct LimitRecord {
     #[prost(message, required, tag = "1")]
     pub limit: Limit,
     #[prost(int64, tag = "2")]
@@ -34,13 +34,13 @@ pub struct LimitRecord {
 
 impl LimitRecord {
     /// Makes the record of a new limit. For a prefix, nothing is counted yet.
-    pub fn new(limit: Limit) -> LimitRecord {
+    pub(crate) fn new(limit: Limit) -> LimitRecord {
         let uncounted = limit.subject.is_prefix().then(|| limit.subject.name.clone());
         LimitRecord { limit, keys: 0, bytes: 0, uncounted }
     }
 
     /// Like [`LimitRecord::new`], for a limit from a file.
-    pub fn checked(limit: Limit) -> Result<LimitRecord, RpcError> {
+    pub(crate) fn checked(limit: Limit) -> Result<LimitRecord, RpcError> {
         limit.check().map(|()| LimitRecord::new(limit))
     }
 }
@@ -51,7 +51,7 @@ pub fn key_of(subject: &Subject) -> Vec<u8> {
 }
 
 /// Returns the records among the pairs of the tree of single values, in the order of their keys.
-pub fn among(pairs: &[(Bytes, Bytes)]) -> Result<Vec<LimitRecord>, prost::DecodeError> {
+pub(crate) fn among(pairs: &[(Bytes, Bytes)]) -> Result<Vec<LimitRecord>, prost::DecodeError> {
     let ours = pairs.iter().filter(|(key, _)| key.starts_with(KEY_PREFIX));
     ours.map(|(_, value)| LimitRecord::decode(&value[..])).collect()
 }

@@ -44,19 +44,19 @@ pub const NO_AUTHORITY: RpcError = registry_error(
     "cairn: this cluster records no authority: `cairn init` must have made it, and all members must run this version",
 );
 pub const KEY_REVOKED: RpcError = registry_error("KeyRevoked", "cairn: this key was revoked: make a new one");
-pub const KEY_TAKEN: RpcError =
+pub(crate) const KEY_TAKEN: RpcError =
     registry_error("KeyTaken", "cairn: this key has a certificate for another name: make a new one");
-pub const TOO_MANY_KEYS: RpcError = registry_error(
+pub(crate) const TOO_MANY_KEYS: RpcError = registry_error(
     "TooManyKeys",
     "cairn: the cluster records 10,000 certificates: revoke some that are not in use",
 );
 pub const NO_SUCH_KEY: RpcError =
     registry_error("NoSuchKey", "cairn: no certificate has this id: see `cairnctl certificate list`");
-pub const KEY_OF_MEMBER: RpcError = registry_error(
+pub(crate) const KEY_OF_MEMBER: RpcError = registry_error(
     "KeyOfMember",
     "cairn: a member needs this certificate: `cairnctl member remove` revokes it",
 );
-pub const ROTATION_NOT_READY: RpcError = registry_error(
+pub(crate) const ROTATION_NOT_READY: RpcError = registry_error(
     "RotationNotReady",
     "cairn: not every member has the new authority yet: run `cairnctl certificate rotate` again",
 );

@@ -34,7 +34,7 @@ pub(super) struct ApplyBacklog<W> {
 }
 
 impl<W> ApplyBacklog<W> {
-    pub fn new() -> ApplyBacklog<W> {
+    pub(super) fn new() -> ApplyBacklog<W> {
         ApplyBacklog {
             parts: VecDeque::new(),
             parts_bytes: 0,
@@ -46,7 +46,7 @@ impl<W> ApplyBacklog<W> {
 
     /// Releases a newly committed entry to the host, or withholds it.
     #[inline]
-    pub fn add(&mut self, committed: CommittedEntry<W>, released: &mut Vec<CommittedEntry<W>>) {
+    pub(super) fn add(&mut self, committed: CommittedEntry<W>, released: &mut Vec<CommittedEntry<W>>) {
         if self.withheld.is_empty() && self.has_room() {
             return self.release(committed, released);
         }
@@ -60,7 +60,7 @@ impl<W> ApplyBacklog<W> {
     }
 
     /// Releases the withheld entries for which there is room, now that the host has applied those up to `applied`.
-    pub fn refill(
+    pub(super) fn refill(
         &mut self,
         applied: u64,
         log: &dyn RaftLog,
@@ -79,12 +79,12 @@ impl<W> ApplyBacklog<W> {
         Ok(())
     }
 
-    pub fn last_withheld(&self) -> Option<u64> {
+    pub(crate) fn last_withheld(&self) -> Option<u64> {
         self.withheld.clone().next_back()
     }
 
     /// Returns what the host has kept with the withheld entries, because the member stops.
-    pub fn drain(&mut self) -> impl Iterator<Item = W> {
+    pub(super) fn drain(&mut self) -> impl Iterator<Item = W> {
         self.carried.drain(..).map(|(_, carried)| carried)
     }
 

@@ -46,7 +46,7 @@ pub enum EntryKind {
 }
 
 impl EntryKind {
-    pub fn from_number(n: u8) -> Option<EntryKind> {
+    pub(crate) fn from_number(n: u8) -> Option<EntryKind> {
         match n {
             0 => Some(EntryKind::Normal),
             1 => Some(EntryKind::ConfChange),
@@ -184,7 +184,12 @@ pub(super) struct LogStorage {
 }
 
 impl LogStorage {
-    pub fn new(log: Arc<dyn RaftLog>, promise: Promise, voters: Vec<u64>, learners: Vec<u64>) -> LogStorage {
+    pub(super) fn new(
+        log: Arc<dyn RaftLog>,
+        promise: Promise,
+        voters: Vec<u64>,
+        learners: Vec<u64>,
+    ) -> LogStorage {
         let hard_state = HardState {
             term: promise.term,
             vote: promise.vote,
@@ -202,7 +207,7 @@ impl LogStorage {
     }
 
     /// Returns the members that need a snapshot according to Raft, since the last call.
-    pub fn take_behind(&self) -> BTreeSet<u64> {
+    pub(crate) fn take_behind(&self) -> BTreeSet<u64> {
         self.behind.take()
     }
 
@@ -212,7 +217,7 @@ impl LogStorage {
     }
 
     /// Returns the first failed read, if there was one.
-    pub fn take_failure(&self) -> Option<LogError> {
+    pub(crate) fn take_failure(&self) -> Option<LogError> {
         self.failed.borrow_mut().take()
     }
 }

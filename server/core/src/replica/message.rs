@@ -17,7 +17,7 @@ use prost::Message;
 use raft::eraftpb::{self, MessageType};
 
 /// The maximum number of bytes of entries in one message. A single entry may be larger.
-pub const BYTES_PER_MESSAGE: usize = 1 << 20;
+pub(crate) const BYTES_PER_MESSAGE: usize = 1 << 20;
 /// The maximum number of times that a proposal is forwarded to another member.
 pub(super) const HOPS_MAX: usize = 3;
 /// The length of a read index's context: the boot nonce and a counter.

@@ -36,12 +36,12 @@ impl<W> Default for ProposalBuffer<W> {
 }
 
 impl<W> ProposalBuffer<W> {
-    pub fn push(&mut self, now_ms: u64, proposal: Proposal<W>) {
+    pub(super) fn push(&mut self, now_ms: u64, proposal: Proposal<W>) {
         self.note(now_ms, proposal.data.len());
         self.own.push(proposal);
     }
 
-    pub fn push_of_a_peer(&mut self, now_ms: u64, entry: PeerEntry, hops: usize) {
+    pub(crate) fn push_of_a_peer(&mut self, now_ms: u64, entry: PeerEntry, hops: usize) {
         self.note(now_ms, entry.data.len());
         self.hops = self.hops.max(hops);
         self.others.push(entry);
@@ -53,26 +53,26 @@ impl<W> ProposalBuffer<W> {
     }
 
     /// Returns the latest time for the next call of [`ProposalBuffer::take_due`], or `None` while nothing waits.
-    pub fn due_ms(&self) -> Option<u64> {
+    pub(super) fn due_ms(&self) -> Option<u64> {
         self.due_ms
     }
 
     /// Returns all proposals if they have waited long enough.
-    pub fn take_due(&mut self, now_ms: u64, on_their_way: bool) -> Option<ProposalBuffer<W>> {
+    pub(super) fn take_due(&mut self, now_ms: u64, on_their_way: bool) -> Option<ProposalBuffer<W>> {
         let due = self.due_ms?;
         let waits = on_their_way && now_ms < due && self.bytes < HELD_BYTES;
         if waits { None } else { Some(std::mem::take(self)) }
     }
 
     /// Takes back the memory of proposals that [`ProposalBuffer::take_due`] has returned.
-    pub fn reuse(&mut self, mut own: Vec<Proposal<W>>) {
+    pub(super) fn reuse(&mut self, mut own: Vec<Proposal<W>>) {
         assert!(own.is_empty() && self.own.is_empty(), "no proposal is dropped");
         clear_for_reuse(&mut own);
         self.own = own;
     }
 
     /// Drops old proposals from other members. Their senders no longer wait for them.
-    pub fn expire(&mut self, now_ms: u64, timeout_ms: u64) {
+    pub(super) fn expire(&mut self, now_ms: u64, timeout_ms: u64) {
         if self.due_ms.is_some_and(|due_ms| now_ms >= due_ms.saturating_add(timeout_ms)) {
             assert!(self.own.is_empty(), "what a member asks itself waits elsewhere");
             *self = ProposalBuffer::default();

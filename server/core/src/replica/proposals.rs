@@ -96,7 +96,7 @@ fn id_of(is_normal: bool, data: &Bytes) -> Option<u64> {
 }
 
 impl<W> PendingProposals<W> {
-    pub fn new(election_ticks: usize) -> Self {
+    pub(super) fn new(election_ticks: usize) -> Self {
         PendingProposals {
             proposed: VecDeque::new(),
             deposed_ms: None,
@@ -108,13 +108,13 @@ impl<W> PendingProposals<W> {
         }
     }
 
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.proposed.len() + self.forwarded.len() + self.leaderless.len() + self.changes.len()
     }
 
     /// Records entries from `first` on that this member appended as leader of `term`. Entries that it appended there
     /// in an earlier term are gone here, but other members may still commit them.
-    pub fn appended(
+    pub(super) fn appended(
         &mut self,
         first: u64,
         term: u64,
@@ -130,7 +130,7 @@ impl<W> PendingProposals<W> {
     }
 
     /// Records that a proposal is sent to the leader of `term`.
-    pub fn forward(&mut self, since_ms: u64, term: u64, proposal: Proposal<W>) {
+    pub(super) fn forward(&mut self, since_ms: u64, term: u64, proposal: Proposal<W>) {
         let Proposal { id, kind, data, carried: context, .. } = proposal;
         self.forwarded.insert(
             id,
@@ -140,7 +140,7 @@ impl<W> PendingProposals<W> {
 
     /// Takes back proposals that could not be sent to the leader. They wait for a leader again, but their timeout
     /// does not restart.
-    pub fn not_sent(&mut self, entries: &[PeerEntry]) {
+    pub(super) fn not_sent(&mut self, entries: &[PeerEntry]) {
         for entry in entries {
             let Some(id) = id_of(entry.kind == EntryKind::Normal as i32, &entry.data) else { continue };
             let Some(back) = self.forwarded.remove(&id) else { continue };
@@ -152,7 +152,7 @@ impl<W> PendingProposals<W> {
     }
 
     /// Notes that the connection to the leader broke. Proposals that were sent over it may be lost.
-    pub fn doubt_forwarded(&mut self) {
+    pub(crate) fn doubt_forwarded(&mut self) {
         for forwarded in self.forwarded.values_mut() {
             forwarded.doubted.get_or_insert(0);
         }
@@ -160,51 +160,51 @@ impl<W> PendingProposals<W> {
 
     /// Notes that the leader is transferring leadership. It will pass its proposals on, but late if it leaves because
     /// it is slow.
-    pub fn await_handover(&mut self, ticks: usize) {
+    pub(crate) fn await_handover(&mut self, ticks: usize) {
         self.forwarded.values_mut().for_each(|forwarded| forwarded.grace_ticks = ticks);
     }
 
     /// Adds proposals that wait for a leader, with the time when each began to wait.
-    pub fn wait_for_leader(&mut self, proposals: Vec<(u64, Proposal<W>)>) {
+    pub(crate) fn wait_for_leader(&mut self, proposals: Vec<(u64, Proposal<W>)>) {
         self.leaderless.extend(proposals);
     }
 
     /// Returns whether a proposal waits for a leader.
-    pub fn has_leaderless(&self) -> bool {
+    pub(crate) fn has_leaderless(&self) -> bool {
         !self.leaderless.is_empty()
     }
 
     /// Takes the proposals that wait for a leader.
-    pub fn take_leaderless(&mut self) -> Vec<(u64, Proposal<W>)> {
+    pub(crate) fn take_leaderless(&mut self) -> Vec<(u64, Proposal<W>)> {
         self.leaderless.drain(..).collect()
     }
 
     /// Returns the data of proposals that went to another leader, without changes of the membership.
-    pub fn forwarded(&self) -> impl Iterator<Item = &Bytes> {
+    pub(super) fn forwarded(&self) -> impl Iterator<Item = &Bytes> {
         let normal = |data: &&Bytes| command::request_id(data).is_some();
         self.forwarded.values().map(|forwarded| &forwarded.data).filter(normal)
     }
 
-    pub fn queue_change(&mut self, data: Bytes, ours: Option<(u64, W)>) {
+    pub(crate) fn queue_change(&mut self, data: Bytes, ours: Option<(u64, W)>) {
         self.changes.push_back((data, ours));
     }
 
-    pub fn has_changes(&self) -> bool {
+    pub(super) fn has_changes(&self) -> bool {
         !self.changes.is_empty()
     }
 
-    pub fn next_change(&mut self) -> Option<(Bytes, Option<W>)> {
+    pub(super) fn next_change(&mut self) -> Option<(Bytes, Option<W>)> {
         self.changes.pop_front().map(|(data, ours)| (data, ours.map(|(_, context)| context)))
     }
 
     /// Returns whether the next change removes the member `id`.
-    pub fn next_change_removes(&self, id: u64) -> bool {
+    pub(crate) fn next_change_removes(&self, id: u64) -> bool {
         let next = self.changes.front().and_then(|(data, _)| ConfChange::decode(data).ok());
         next.is_some_and(|change| change.kind == ChangeKind::Remove && change.member_id == id)
     }
 
     /// Takes the changes that other members forwarded to this one, which no longer leads.
-    pub fn take_changes_of_others(&mut self) -> impl Iterator<Item = Bytes> {
+    pub(crate) fn take_changes_of_others(&mut self) -> impl Iterator<Item = Bytes> {
         self.take_changes(false).into_iter().map(|(data, _)| data)
     }
 
@@ -218,7 +218,7 @@ impl<W> PendingProposals<W> {
 
     /// Notes that this member no longer leads. Returns its own changes that are not in the Raft log yet, for the next
     /// leader.
-    pub fn deposed(&mut self, now_ms: u64) -> Vec<Proposal<W>> {
+    pub(super) fn deposed(&mut self, now_ms: u64) -> Vec<Proposal<W>> {
         self.deposed_ms = Some(now_ms);
         let own = self.take_changes(true).into_iter();
         let own = own.filter_map(|(data, ours)| ours.map(|(id, w)| (id, data, w)));
@@ -234,7 +234,7 @@ impl<W> PendingProposals<W> {
 
     /// Notes that this member leads again, with a Raft log that ends at `last`. Entries that it appended after that are
     /// lost.
-    pub fn elected(&mut self, last: u64, refused: &mut Vec<(W, RpcError)>) {
+    pub(super) fn elected(&mut self, last: u64, refused: &mut Vec<(W, RpcError)>) {
         self.deposed_ms = None;
         while let Some(lost) = self.proposed.pop_back_if(|proposal| proposal.index > last) {
             refused.push((lost.context, errors::TIMEOUT_DUE_TO_LEADER_FAIL));
@@ -243,7 +243,7 @@ impl<W> PendingProposals<W> {
 
     /// Returns what the host kept with a committed entry, if this member proposed it. Refuses this member's older
     /// proposals that are still not committed. They never will be, because terms never decrease along the Raft log.
-    pub fn committed(&mut self, entry: &LogEntry, refused: &mut Vec<(W, RpcError)>) -> Option<W> {
+    pub(super) fn committed(&mut self, entry: &LogEntry, refused: &mut Vec<(W, RpcError)>) -> Option<W> {
         self.decided_term = self.decided_term.max(entry.term);
         let is_decided =
             |proposal: &mut AppendedProposal<W>| proposal.index <= entry.index || proposal.term < entry.term;
@@ -267,7 +267,13 @@ impl<W> PendingProposals<W> {
     }
 
     /// Counts a tick. Refuses lost proposals, and proposals that have waited longer than `timeout_ms`.
-    pub fn tick(&mut self, now_ms: u64, timeout_ms: u64, has_leader: bool, refused: &mut Vec<(W, RpcError)>) {
+    pub(super) fn tick(
+        &mut self,
+        now_ms: u64,
+        timeout_ms: u64,
+        has_leader: bool,
+        refused: &mut Vec<(W, RpcError)>,
+    ) {
         let late = |since_ms: u64| now_ms >= since_ms.saturating_add(timeout_ms);
         while let Some((_, proposal)) = self.leaderless.pop_front_if(|(since_ms, _)| late(*since_ms)) {
             refused.push((proposal.carried, errors::CONTEXT_DEADLINE_EXCEEDED));
@@ -295,7 +301,7 @@ impl<W> PendingProposals<W> {
     }
 
     /// Refuses everything, because the member stops. Clients may retry only what reached no Raft log and no leader.
-    pub fn drain(&mut self, refused: &mut Vec<(W, RpcError)>) {
+    pub(super) fn drain(&mut self, refused: &mut Vec<(W, RpcError)>) {
         refused.extend(self.leaderless.drain(..).map(|(_, proposal)| (proposal.carried, RETRY_ELSEWHERE)));
         refused.extend(self.proposed.drain(..).map(|proposal| (proposal.context, errors::STOPPED)));
         let forwarded = std::mem::take(&mut self.forwarded).into_values();

@@ -37,7 +37,7 @@ struct ReadRound<R> {
 }
 
 impl<R> PendingReads<R> {
-    pub fn new(nonce: u64) -> PendingReads<R> {
+    pub(super) fn new(nonce: u64) -> PendingReads<R> {
         PendingReads {
             nonce,
             contexts: 0,
@@ -48,17 +48,17 @@ impl<R> PendingReads<R> {
         }
     }
 
-    pub fn push(&mut self, now_ms: u64, reads: Vec<R>) {
+    pub(super) fn push(&mut self, now_ms: u64, reads: Vec<R>) {
         self.waiting.extend(reads.into_iter().map(|read| (now_ms, read)));
     }
 
     /// Makes the next [`PendingReads::begin`] request an index for the running rounds too.
-    pub fn repeat(&mut self) {
+    pub(super) fn repeat(&mut self) {
         self.must_repeat = true;
     }
 
     /// Begins a round for all waiting reads, if one may begin or a request must be retried. Returns its context.
-    pub fn begin(&mut self, now_ms: u64) -> Option<Vec<u8>> {
+    pub(super) fn begin(&mut self, now_ms: u64) -> Option<Vec<u8>> {
         let repeats = self.must_repeat && !self.rounds.is_empty();
         self.must_repeat = false;
         let may_begin = !self.waiting.is_empty() && self.rounds.len() < ROUNDS_MAX;
@@ -84,7 +84,7 @@ impl<R> PendingReads<R> {
 
     /// Returns the reads that began before the request with this context, if that is a request of this boot. The
     /// leader chose the index after they began, so it covers all that they must see.
-    pub fn on_response(&mut self, context: &[u8]) -> Option<Vec<R>> {
+    pub(super) fn on_response(&mut self, context: &[u8]) -> Option<Vec<R>> {
         let (nonce, counter) = context.split_first_chunk::<8>()?;
         let counter = u64::from_be_bytes(counter.try_into().ok()?);
         if *nonce != self.nonce.to_be_bytes() && !planted("read-context-of-another-boot") {
@@ -99,7 +99,7 @@ impl<R> PendingReads<R> {
 
     /// Puts reads that have waited longer than `timeout_ms` into `late`. Returns whether the newest request has had no
     /// response for so long that it will be retried.
-    pub fn tick(&mut self, now_ms: u64, timeout_ms: u64, late: &mut Vec<R>) -> bool {
+    pub(super) fn tick(&mut self, now_ms: u64, timeout_ms: u64, late: &mut Vec<R>) -> bool {
         let is_late = |(since_ms, _): &mut (u64, R)| now_ms >= since_ms.saturating_add(timeout_ms);
         let in_rounds = self.rounds.iter_mut().map(|round| &mut round.waiting);
         for reads in in_rounds.chain([&mut self.waiting]) {
@@ -112,12 +112,12 @@ impl<R> PendingReads<R> {
     }
 
     /// Returns the reads of all rounds, because their leader no longer leads.
-    pub fn abort(&mut self) -> impl Iterator<Item = R> {
+    pub(super) fn abort(&mut self) -> impl Iterator<Item = R> {
         self.rounds.drain(..).flat_map(|round| round.waiting).map(|(_, read)| read)
     }
 
     /// Returns everything, because the member stops.
-    pub fn drain(&mut self) -> Vec<R> {
+    pub(super) fn drain(&mut self) -> Vec<R> {
         let mut all: Vec<R> = self.abort().collect();
         all.extend(self.waiting.drain(..).map(|(_, read)| read));
         all

@@ -42,7 +42,7 @@ impl Alarms {
 
     /// Raises a member's NOSPACE, which ends once the member has room. Returns the value to store, or `None` if the
     /// alarm was already on.
-    pub fn set_until_room(&mut self, member: u64) -> Option<Bytes> {
+    pub(crate) fn set_until_room(&mut self, member: u64) -> Option<Bytes> {
         let key = (AlarmType::Nospace as i32, member);
         if self.active.contains_key(&key) {
             return None;
@@ -121,7 +121,7 @@ impl Alarms {
     }
 
     /// Loads a stored alarm. Returns false if the bytes are not an alarm.
-    pub fn restore_entry(&mut self, key: &Bytes, value: &Bytes) -> bool {
+    pub(crate) fn restore_entry(&mut self, key: &Bytes, value: &Bytes) -> bool {
         let Ok(key) = <[u8; KEY_BYTES]>::try_from(&key[..]) else { return false };
         let (alarm, member) = key.split_at(4);
         let alarm = i32::from_be_bytes(alarm.try_into().expect("four bytes"));

@@ -11,7 +11,7 @@ use crate::{RpcError, replica::conf::ChangeKind};
 use cairn_proto::{errors, membershippb::Member};
 
 /// How long a member must have been connected to count as healthy.
-pub const HEALTHY_MS: u64 = 5_000;
+pub(crate) const HEALTHY_MS: u64 = 5_000;
 
 /// What a member sees of its cluster.
 pub struct ClusterHealth<'a> {
@@ -23,7 +23,7 @@ pub struct ClusterHealth<'a> {
 }
 
 /// Returns whether a member has started. A started member has published its name (ID-5).
-pub fn is_started(member: &Member) -> bool {
+pub(crate) fn is_started(member: &Member) -> bool {
     member.member_attributes.as_ref().is_some_and(|attributes| !attributes.name.is_empty())
 }
 

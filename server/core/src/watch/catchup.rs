@@ -28,16 +28,16 @@ use std::{
 };
 
 /// The maximum number of revisions in one response (WATCH-24).
-pub const REVISIONS_PER_RESPONSE: usize = 1000;
+pub(crate) const REVISIONS_PER_RESPONSE: usize = 1000;
 /// The maximum number of bytes of events in one response, unless one revision has more. Clients accept 4 MiB by
 /// default.
-pub const BYTES_PER_RESPONSE: usize = 4_100_000;
+pub(crate) const BYTES_PER_RESPONSE: usize = 4_100_000;
 /// The same when no room is left for large responses. Waiting clients then get one small response at a time.
 const BYTES_PER_SMALL_RESPONSE: usize = 64 << 10;
 /// The maximum number of watchers in one plan (WATCH-41).
-pub const WATCHERS_PER_PLAN: usize = 512;
+pub(crate) const WATCHERS_PER_PLAN: usize = 512;
 /// Bytes of events in one plan, for all its watchers.
-pub const BYTES_PER_PLAN: usize = 4 << 20;
+pub(crate) const BYTES_PER_PLAN: usize = 4 << 20;
 /// Revisions of the ring in one plan.
 const RING_REVISIONS_PER_PLAN: usize = 4000;
 /// A plan ends with the revision that takes its lists past this number of events.

@@ -66,7 +66,7 @@ impl StreamId {
     pub(super) const FIRST: StreamId = StreamId(SlabKey::FIRST);
 }
 
-pub type WatcherKey = SlabKey;
+pub(crate) type WatcherKey = SlabKey;
 
 /// Returns whether a user, if known, may watch from a key to an end. The error is the reason for the client.
 pub type May<'a> = &'a dyn Fn(Option<&str>, &[u8], &[u8]) -> Result<(), &'static str>;
@@ -131,7 +131,7 @@ pub(super) struct Watcher {
 
 impl Watcher {
     /// Makes a watcher that is in no list yet, with the id and the start revision of the request.
-    pub fn new(
+    pub(super) fn new(
         stream: StreamId,
         owner: Option<Arc<str>>,
         interest: Interest,
@@ -157,7 +157,7 @@ impl Watcher {
     }
 
     /// Returns whether the watcher wants this event of revision `main`. The caller has checked the key.
-    pub fn wants(&self, main: i64, event: &Event) -> bool {
+    pub(super) fn wants(&self, main: i64, event: &Event) -> bool {
         let has_started = main >= self.next || planted("watch-future-start-ignored");
         let is_filtered = match event.kind {
             EventKind::Put => self.no_put,
@@ -167,7 +167,7 @@ impl Watcher {
     }
 
     /// Returns whether the watcher has everything up to `revision`, and its start is not above it (WATCH-37).
-    pub fn has_all(&self, revision: i64) -> bool {
+    pub(super) fn has_all(&self, revision: i64) -> bool {
         let starts_later = self.has_start_revision && self.next > revision;
         self.state == WatcherState::Synced && !starts_later
     }

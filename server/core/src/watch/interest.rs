@@ -26,7 +26,7 @@ pub enum WatchTarget {
 
 impl WatchTarget {
     /// Returns key and end in the form of a request.
-    pub fn on_wire(&self) -> (&[u8], &[u8]) {
+    pub(crate) fn on_wire(&self) -> (&[u8], &[u8]) {
         match self {
             WatchTarget::Key(key) => (key, b""),
             WatchTarget::Range(start, KeyBound::Open) => (start, OPEN),
@@ -40,11 +40,6 @@ impl WatchTarget {
             WatchTarget::Range(start, KeyBound::Open) => &start[..] <= key,
             WatchTarget::Range(start, KeyBound::Before(end)) => &start[..] <= key && key < &end[..],
         }
-    }
-
-    /// Returns the interval as the store's type.
-    pub fn key_range(&self) -> KeyRange {
-        Interest::from(self).key_range()
     }
 }
 
@@ -65,7 +60,7 @@ pub(super) enum EndRef<'a> {
 }
 
 impl EndRef<'_> {
-    pub fn is_after(self, key: &[u8]) -> bool {
+    pub(super) fn is_after(self, key: &[u8]) -> bool {
         match self {
             EndRef::Before(end) => key < end,
             EndRef::Open => true,
@@ -98,7 +93,7 @@ impl Interest {
     }
 
     /// Returns key and end in the form of a request.
-    pub fn on_wire(&self) -> (&[u8], &[u8]) {
+    pub(crate) fn on_wire(&self) -> (&[u8], &[u8]) {
         self.split()
     }
 
@@ -124,7 +119,7 @@ impl Interest {
     }
 
     /// Returns the interval as the store's type.
-    pub fn key_range(&self) -> KeyRange {
+    pub(crate) fn key_range(&self) -> KeyRange {
         let (start, end) = self.split();
         let end = RangeEnd::from_wire(Bytes::copy_from_slice(end));
         KeyRange { key: Bytes::copy_from_slice(start), end }

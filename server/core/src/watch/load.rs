@@ -23,11 +23,11 @@ pub(super) struct StreamLoad {
 }
 
 impl StreamLoad {
-    pub fn count(&mut self, responses: usize) {
+    pub(super) fn count(&mut self, responses: usize) {
         self.counted += responses;
     }
 
-    pub fn is_busy(&mut self, now_ms: u64) -> bool {
+    pub(super) fn is_busy(&mut self, now_ms: u64) -> bool {
         let passed_ms = now_ms.saturating_sub(self.at_ms);
         self.at_ms = now_ms;
         let allowed = usize::try_from(passed_ms * RESPONSES_PER_MS.cast_unsigned()).unwrap_or(usize::MAX);

@@ -31,7 +31,7 @@ pub mod catchup;
 mod counter;
 pub mod history;
 pub mod hub;
-pub mod interest;
+pub(crate) mod interest;
 mod lag;
 mod load;
 pub(crate) mod moving;
@@ -43,7 +43,7 @@ pub mod publish;
 pub mod ranges;
 pub mod response;
 mod ring;
-pub mod slab;
+pub(crate) mod slab;
 
 pub use catchup::{CatchUpPlan, CatchUpResult, CatchUpStep};
 pub use history::{History, HistoryChunk, HistoryError, ReaderHistory};

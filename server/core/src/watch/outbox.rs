@@ -34,7 +34,7 @@ use std::{
 
 /// The maximum number of responses with events that wait in one stream. A stream with many watchers may have two for
 /// each (WATCH-42).
-pub const RESPONSES_MAX: usize = 128;
+pub(crate) const RESPONSES_MAX: usize = 128;
 /// A full stream gets events again once at most this many responses wait. New events pile up until then, and come in
 /// larger responses.
 const RESPONSES_LOW: usize = RESPONSES_MAX / 8;
@@ -83,13 +83,13 @@ impl OutboxTotals {
     }
 
     /// Returns how much is left for large responses: half of the total, less the bytes that wait or may be unsent.
-    pub fn bytes_for_large(&self) -> usize {
+    pub(crate) fn bytes_for_large(&self) -> usize {
         let used = self.bytes.load(Ordering::Relaxed) + self.taken_bytes.load(Ordering::Relaxed);
         (self.bytes_max.load(Ordering::Relaxed) / 2).saturating_sub(used)
     }
 
     /// Returns the streams that were full and have had room since the last call.
-    pub fn take_drained(&self) -> Vec<StreamId> {
+    pub(crate) fn take_drained(&self) -> Vec<StreamId> {
         std::mem::take(&mut *self.drained.lock())
     }
 

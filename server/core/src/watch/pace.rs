@@ -27,12 +27,12 @@ pub(super) struct StreamPace {
 }
 
 impl StreamPace {
-    pub fn count_response(&mut self) {
+    pub(crate) fn count_response(&mut self) {
         self.sent += 1;
     }
 
     /// Returns the end of the pause that a stream makes now that it has sent everything, if it makes one.
-    pub fn pause(&mut self, now_ms: u64) -> Option<u64> {
+    pub(super) fn pause(&mut self, now_ms: u64) -> Option<u64> {
         let passed_ms = now_ms.saturating_sub(self.at_ms).cast_signed();
         self.at_ms = now_ms;
         // Time uses up a lead, but earns no credit. Only `joined` gives one.
@@ -44,7 +44,7 @@ impl StreamPace {
     }
 
     /// Notes how many responses a pause gathered, and how many they became.
-    pub fn joined(&mut self, before: usize, after: usize) {
+    pub(super) fn joined(&mut self, before: usize, after: usize) {
         if before == 0 {
             return;
         }

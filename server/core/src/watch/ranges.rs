@@ -127,7 +127,7 @@ impl<W: Copy + Ord> WatcherIndex<W> {
 }
 
 impl<W: Copy + Ord> WatcherSet<W> {
-    pub fn iter(&self) -> impl Iterator<Item = W> + '_ {
+    pub(super) fn iter(&self) -> impl Iterator<Item = W> + '_ {
         let (one, many) = match self {
             WatcherSet::One(watcher) => (Some(*watcher), None),
             WatcherSet::Many(watchers) => (None, Some(watchers.iter().copied())),
@@ -136,7 +136,7 @@ impl<W: Copy + Ord> WatcherSet<W> {
     }
 
     /// Returns the first watcher. No other set contains it.
-    pub fn first(&self) -> W {
+    pub(super) fn first(&self) -> W {
         self.iter().next().expect("a set that lost its last watcher is taken out")
     }
 

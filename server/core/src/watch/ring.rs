@@ -35,7 +35,7 @@ pub(super) struct EncodedRevision {
 
 impl EncodedRevision {
     /// Makes an entry whose bytes count in `total` until it is dropped.
-    pub fn new(revision: Arc<RevisionEvents>, total: &Arc<AtomicUsize>) -> EncodedRevision {
+    pub(super) fn new(revision: Arc<RevisionEvents>, total: &Arc<AtomicUsize>) -> EncodedRevision {
         let encoded = EncodedRevision {
             plain: OnceLock::new(),
             with_before: OnceLock::new(),
@@ -52,22 +52,22 @@ impl EncodedRevision {
         self.total.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    pub fn main(&self) -> i64 {
+    pub(super) fn main(&self) -> i64 {
         self.revision.main
     }
 
-    pub fn events(&self) -> &[Event] {
+    pub(super) fn events(&self) -> &[Event] {
         &self.revision.events
     }
 
     /// Returns the event without its old value.
-    pub fn plain(&self, at: usize) -> Bytes {
+    pub(super) fn plain(&self, at: usize) -> Bytes {
         self.form(&self.plain, at).get_or_init(|| self.encode(at, None)).clone()
     }
 
     /// Returns the event with its old value, if it has one. Returns `None` if the caller must provide the old value
     /// first.
-    pub fn with_before(&self, at: usize) -> Option<Bytes> {
+    pub(crate) fn with_before(&self, at: usize) -> Option<Bytes> {
         match self.events()[at].prev {
             None => Some(self.plain(at)),
             Some(_) => self.form(&self.with_before, at).get().cloned(),
@@ -75,7 +75,7 @@ impl EncodedRevision {
     }
 
     /// Sets the old value of an event, and returns the encoded event.
-    pub fn set_before(&self, at: usize, pair: Option<&Bytes>) -> Bytes {
+    pub(crate) fn set_before(&self, at: usize, pair: Option<&Bytes>) -> Bytes {
         match pair {
             None => self.form(&self.with_before, at).get_or_init(|| self.plain(at)).clone(),
             pair => self.form(&self.with_before, at).get_or_init(|| self.encode(at, pair)).clone(),
@@ -84,7 +84,7 @@ impl EncodedRevision {
 
     /// Does what [`EncodedRevision::set_before`] does, but keeps the result only while all revisions that count with
     /// this one take less than `bytes_max`.
-    pub fn offer_before(&self, at: usize, pair: Option<&Bytes>, bytes_max: usize) -> Bytes {
+    pub(crate) fn offer_before(&self, at: usize, pair: Option<&Bytes>, bytes_max: usize) -> Bytes {
         let has_room = self.total.load(Ordering::Relaxed) < bytes_max;
         if has_room { self.set_before(at, pair) } else { encode(&self.events()[at], pair) }
     }
@@ -152,24 +152,24 @@ pub(super) struct RevisionRing {
 }
 
 impl RevisionRing {
-    pub fn new(bytes_max: usize, revisions_max: usize) -> RevisionRing {
+    pub(super) fn new(bytes_max: usize, revisions_max: usize) -> RevisionRing {
         RevisionRing { revisions: VecDeque::new(), bytes: Arc::default(), bytes_max, revisions_max }
     }
 
-    pub fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
 
     /// Prepares a revision for the ring. The ring counts its bytes from now on.
-    pub fn encoded(&self, revision: &Arc<RevisionEvents>) -> Arc<EncodedRevision> {
+    pub(super) fn encoded(&self, revision: &Arc<RevisionEvents>) -> Arc<EncodedRevision> {
         Arc::new(EncodedRevision::new(revision.clone(), &self.bytes))
     }
 
-    pub fn clear(&mut self) {
+    pub(super) fn clear(&mut self) {
         self.revisions.clear();
     }
 
-    pub fn push(&mut self, revision: Arc<EncodedRevision>, is_watched: bool) {
+    pub(super) fn push(&mut self, revision: Arc<EncodedRevision>, is_watched: bool) {
         let bytes_max = if is_watched { self.bytes_max } else { self.bytes_max.min(UNWATCHED_BYTES_MAX) };
         self.revisions.push_back(revision);
         while self.revisions.len() > self.revisions_max || self.bytes() > bytes_max {
@@ -180,18 +180,18 @@ impl RevisionRing {
     }
 
     /// Returns the oldest revision in the ring. The ring has every event from it on.
-    pub fn first(&self) -> Option<i64> {
+    pub(super) fn first(&self) -> Option<i64> {
         self.revisions.front().map(|oldest| oldest.main())
     }
 
     /// Returns up to `max` revisions from `next` on.
-    pub fn from(&self, next: i64, max: usize) -> VecDeque<Arc<EncodedRevision>> {
+    pub(super) fn from(&self, next: i64, max: usize) -> VecDeque<Arc<EncodedRevision>> {
         let start = self.revisions.partition_point(|revision| revision.main() < next);
         self.revisions.range(start..).take(max).cloned().collect()
     }
 
     /// Returns the old value of an event of revision `main`, if the ring has it.
-    pub fn before(&self, main: i64, event: &Event) -> Option<Bytes> {
+    pub(super) fn before(&self, main: i64, event: &Event) -> Option<Bytes> {
         before_among(&self.revisions, main, event)
     }
 }

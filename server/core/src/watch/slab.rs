@@ -10,13 +10,13 @@ use super::counter::ScanCounter;
 
 /// A place in a table. The generation distinguishes its entry from later ones in the same place.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct SlabKey {
+pub(crate) struct SlabKey {
     slot: u32,
     generation: u32,
 }
 
 impl SlabKey {
-    pub const FIRST: SlabKey = SlabKey { slot: 0, generation: 0 };
+    pub(crate) const FIRST: SlabKey = SlabKey { slot: 0, generation: 0 };
 }
 
 struct SlabSlot<T> {
@@ -41,26 +41,26 @@ impl<T> Default for Slab<T> {
 }
 
 impl<T> Slab<T> {
-    pub fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.len
     }
 
     /// Returns the number of places, used or free.
-    pub fn slot_count(&self) -> usize {
+    pub(crate) fn slot_count(&self) -> usize {
         self.chunks.last().map_or(0, |last| (self.chunks.len() - 1) * CHUNK + last.len())
     }
 
     /// Returns how many times the table looked up an entry. This measures all loops over entries.
-    pub fn scanned(&self) -> u64 {
+    pub(super) fn scanned(&self) -> u64 {
         self.scanned.get()
     }
 
-    pub fn insert(&mut self, tenant: T) -> SlabKey {
+    pub(super) fn insert(&mut self, tenant: T) -> SlabKey {
         self.insert_with(|_| tenant)
     }
 
     /// Adds an entry that knows its own key.
-    pub fn insert_with(&mut self, tenant: impl FnOnce(SlabKey) -> T) -> SlabKey {
+    pub(crate) fn insert_with(&mut self, tenant: impl FnOnce(SlabKey) -> T) -> SlabKey {
         self.len += 1;
         if let Some(slot) = self.free.pop() {
             let taken = &mut self.chunks[slot as usize / CHUNK][slot as usize % CHUNK];
@@ -78,7 +78,7 @@ impl<T> Slab<T> {
         key
     }
 
-    pub fn remove(&mut self, key: SlabKey) -> Option<T> {
+    pub(super) fn remove(&mut self, key: SlabKey) -> Option<T> {
         let slot = self.slot_mut(key)?;
         let tenant = slot.tenant.take()?;
         slot.generation = slot.generation.wrapping_add(1);
@@ -87,18 +87,18 @@ impl<T> Slab<T> {
         Some(tenant)
     }
 
-    pub fn get(&self, key: SlabKey) -> Option<&T> {
+    pub(super) fn get(&self, key: SlabKey) -> Option<&T> {
         self.scanned.add(1);
         let slot = self.chunks.get(key.slot as usize / CHUNK)?.get(key.slot as usize % CHUNK)?;
         if slot.generation == key.generation { slot.tenant.as_ref() } else { None }
     }
 
-    pub fn get_mut(&mut self, key: SlabKey) -> Option<&mut T> {
+    pub(super) fn get_mut(&mut self, key: SlabKey) -> Option<&mut T> {
         self.slot_mut(key)?.tenant.as_mut()
     }
 
     /// Returns the entry in a place, from 0 to [`Slab::slot_count`].
-    pub fn at(&self, slot: usize) -> Option<(SlabKey, &T)> {
+    pub(super) fn at(&self, slot: usize) -> Option<(SlabKey, &T)> {
         self.scanned.add(1);
         let found = self.chunks.get(slot / CHUNK)?.get(slot % CHUNK)?;
         let key = SlabKey { slot: slot as u32, generation: found.generation };

@@ -49,7 +49,7 @@ pub(crate) struct PageHead {
 }
 
 impl PageHead {
-    pub fn decode(bytes: &[u8]) -> Option<PageHead> {
+    pub(super) fn decode(bytes: &[u8]) -> Option<PageHead> {
         (bytes.len() >= PAGE_HEAD_BYTES).then(|| PageHead {
             id: u64_at(bytes, 0),
             flags: u16_at(bytes, 8),
@@ -58,7 +58,7 @@ impl PageHead {
         })
     }
 
-    pub fn encode(self, out: &mut Vec<u8>) {
+    pub(super) fn encode(self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.id.to_le_bytes());
         out.extend_from_slice(&self.flags.to_le_bytes());
         out.extend_from_slice(&self.count.to_le_bytes());
@@ -80,7 +80,7 @@ pub(crate) struct MetaPage {
 
 impl MetaPage {
     /// Decodes the bytes behind the head of a meta page; `None` if they are not a valid one.
-    pub fn decode(bytes: &[u8]) -> Option<MetaPage> {
+    pub(super) fn decode(bytes: &[u8]) -> Option<MetaPage> {
         let bytes = bytes.get(..META_BYTES)?;
         let known = u32_at(bytes, 0) == MAGIC && u32_at(bytes, 4) == VERSION;
         (known && u64_at(bytes, 56) == fnv1a(&bytes[..56])).then(|| MetaPage {
@@ -92,7 +92,7 @@ impl MetaPage {
         })
     }
 
-    pub fn encode(self, out: &mut Vec<u8>) {
+    pub(super) fn encode(self, out: &mut Vec<u8>) {
         let start = out.len();
         for word in [MAGIC, VERSION, self.page_bytes, 0] {
             out.extend_from_slice(&word.to_le_bytes());

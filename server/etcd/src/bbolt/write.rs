@@ -140,7 +140,7 @@ impl<'a> PairSink<'a> {
     ///
     /// # Panics
     /// If `append` does not add exactly `value_bytes`.
-    pub fn pair_with(
+    pub(crate) fn pair_with(
         &mut self,
         key: &[u8],
         value_bytes: usize,

@@ -9,7 +9,13 @@ use jiff::Timestamp;
 use std::{borrow::Cow, time::SystemTime};
 
 /// Formats a line as one JSON object and a newline (LG-1).
-pub fn json(now: SystemTime, level: LogLevel, caller: &str, message: &str, fields: &[Field<'_>]) -> String {
+pub(super) fn json(
+    now: SystemTime,
+    level: LogLevel,
+    caller: &str,
+    message: &str,
+    fields: &[Field<'_>],
+) -> String {
     let mut out = format!(
         "{{\"level\":\"{}\",\"ts\":\"{}\",\"caller\":{},\"msg\":{}",
         level.name(),
@@ -33,7 +39,7 @@ fn bounded(value: &Value) -> Cow<'_, Value> {
 }
 
 /// Formats a line with tabs between its parts, and the fields, if any, as one JSON object (LG-2).
-pub fn console(
+pub(super) fn console(
     now: SystemTime,
     level: LogLevel,
     caller: &str,
@@ -52,7 +58,7 @@ pub fn console(
 }
 
 /// Returns `directory/file.rs:line`. For a file at the top of a crate, that is the crate's directory and not `src`.
-pub fn caller(path: &str, line: u32) -> String {
+pub(super) fn caller(path: &str, line: u32) -> String {
     let mut parts = path.rsplit('/');
     let file = parts.next().unwrap_or_default();
     match parts.find(|directory| *directory != "src") {

@@ -17,13 +17,13 @@ const THEREAFTER: u64 = 100;
 const RARE_MAX: u64 = 5;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum SamplingDecision {
+pub(crate) enum SamplingDecision {
     Rare,
     Frequent,
     Dropped,
 }
 
-pub struct LogSampler {
+pub(crate) struct LogSampler {
     counters: Box<[MessageCounter]>,
 }
 
@@ -42,7 +42,7 @@ impl Default for LogSampler {
 
 impl LogSampler {
     /// Counts this message.
-    pub fn sample(&mut self, level: LogLevel, message: &str, now: SystemTime) -> SamplingDecision {
+    pub(super) fn sample(&mut self, level: LogLevel, message: &str, now: SystemTime) -> SamplingDecision {
         let mut hasher = DefaultHasher::new();
         (level as u8, message).hash(&mut hasher);
         let counter = &mut self.counters[hasher.finish() as usize % COUNTERS];

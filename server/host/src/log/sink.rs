@@ -35,7 +35,7 @@ pub(super) fn note_lost_line(cause: impl FnOnce() -> String) {
     FIRST_WRITE_ERROR.get_or_init(cause);
 }
 
-pub enum LogSink {
+pub(crate) enum LogSink {
     Stderr,
     Stdout,
     File(LogFile),
@@ -43,7 +43,7 @@ pub enum LogSink {
 }
 
 impl LogSink {
-    pub fn open(output: &LogOutput) -> io::Result<LogSink> {
+    pub(crate) fn open(output: &LogOutput) -> io::Result<LogSink> {
         match output {
             LogOutput::Stderr => Ok(LogSink::Stderr),
             LogOutput::Stdout => Ok(LogSink::Stdout),
@@ -56,7 +56,7 @@ impl LogSink {
         }
     }
 
-    pub fn write(&mut self, level: LogLevel, line: &str) {
+    pub(crate) fn write(&mut self, level: LogLevel, line: &str) {
         let written = match self {
             LogSink::Stderr => io::stderr().lock().write_all(line.as_bytes()),
             LogSink::Stdout => io::stdout().lock().write_all(line.as_bytes()),

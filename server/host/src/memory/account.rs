@@ -159,7 +159,7 @@ impl Account {
     }
 
     /// Returns true if a reservation of this connection waits.
-    pub fn has_waiters(&self, pool: MemoryPool) -> bool {
+    pub(crate) fn has_waiters(&self, pool: MemoryPool) -> bool {
         self.queue(pool).waiting.load(Relaxed) > 0
     }
 
@@ -169,12 +169,12 @@ impl Account {
     }
 
     /// Returns true if the connection holds more than its share has become.
-    pub fn is_over_share(&self, pool: MemoryPool) -> bool {
+    pub(crate) fn is_over_share(&self, pool: MemoryPool) -> bool {
         self.used(pool) > 0 && !self.allows(pool, 0)
     }
 
     /// Returns true if some connection waits although it holds nothing. Idle holders must then give way.
-    pub fn is_contended(&self, pool: MemoryPool) -> bool {
+    pub(crate) fn is_contended(&self, pool: MemoryPool) -> bool {
         self.budget().state(pool).starved.load(Relaxed) > 0
     }
 

@@ -63,7 +63,7 @@ impl MemoryPool {
 pub(super) struct PoolUsage([AtomicUsize; MemoryPool::ALL.len()]);
 
 impl PoolUsage {
-    pub fn counter(&self, pool: MemoryPool) -> &AtomicUsize {
+    pub(super) fn counter(&self, pool: MemoryPool) -> &AtomicUsize {
         &self.0[pool as usize]
     }
 }
@@ -110,7 +110,8 @@ impl MemoryBudget {
     }
 
     /// Returns a budget in which `pool` has this size.
-    pub fn with_pool_size(pool: MemoryPool, bytes: usize) -> Arc<MemoryBudget> {
+    #[cfg(test)]
+    pub(crate) fn with_pool_size(pool: MemoryPool, bytes: usize) -> Arc<MemoryBudget> {
         MemoryBudget::new(bytes / pool.parts() * PARTS)
     }
 
@@ -158,7 +159,7 @@ struct UsageByName {
 }
 
 impl UsageRegistry {
-    pub fn usage_of(&self, name: &str) -> Arc<PoolUsage> {
+    pub(crate) fn usage_of(&self, name: &str) -> Arc<PoolUsage> {
         let mut names = self.0.lock();
         if let Some(usage) = names.usages.get(name).and_then(Weak::upgrade) {
             return usage;

@@ -39,7 +39,7 @@ impl Protection {
         consequence: "cannot raise the limit of open files",
         remedy: "Allow the system call prlimit64, or set `LimitNOFILE=65536` in the unit.",
     };
-    pub const MEMORY_LIMIT: Protection = Protection {
+    pub(crate) const MEMORY_LIMIT: Protection = Protection {
         name: "memory-limit",
         consequence: "the memory budget may be larger than the memory that the process may use",
         remedy: "Set --memory-budget-bytes, or let the member read /proc and /sys/fs/cgroup.",
@@ -59,7 +59,7 @@ impl Protection {
         consequence: "a large response delays the others on its connection",
         remedy: "Allow the socket option TCP_NOTSENT_LOWAT.",
     };
-    pub const SYSTEMD_NOTIFY: Protection = Protection {
+    pub(crate) const SYSTEMD_NOTIFY: Protection = Protection {
         name: "systemd-notify",
         consequence: "failed to notify init daemon",
         remedy: "Let the member reach the socket in NOTIFY_SOCKET, or systemd ends it after TimeoutStartSec.",

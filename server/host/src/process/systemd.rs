@@ -53,7 +53,7 @@ pub fn notify_ready() {
 }
 
 /// Sends `READY=1` to the socket. A name that begins with `@` is an abstract socket.
-pub fn send_ready(socket: &str) -> io::Result<()> {
+pub(crate) fn send_ready(socket: &str) -> io::Result<()> {
     send(socket, "READY=1")
 }
 

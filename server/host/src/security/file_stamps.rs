@@ -8,7 +8,7 @@ use std::{fs, os::unix::fs::MetadataExt as _, path::Path};
 
 /// The state of some files at one time, in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct FileStamps(Vec<Option<FileStamp>>);
+pub(crate) struct FileStamps(Vec<Option<FileStamp>>);
 
 /// Metadata that differs after a change, also if a link now leads to another file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -22,7 +22,7 @@ struct FileStamp {
 impl FileStamps {
     /// Takes the state of the files. Call it before reading them: if a file changes in between, the next comparison
     /// notices it.
-    pub fn read<'a>(files: impl Iterator<Item = &'a Path>) -> FileStamps {
+    pub(super) fn read<'a>(files: impl Iterator<Item = &'a Path>) -> FileStamps {
         FileStamps(files.map(stamp).collect())
     }
 }

@@ -42,7 +42,7 @@ enum ThrottleState {
 }
 
 impl ReceiveFlow {
-    pub fn new(size: usize) -> ReceiveFlow {
+    pub(super) fn new(size: usize) -> ReceiveFlow {
         ReceiveFlow {
             window: ReceiveWindow::new(size),
             size,
@@ -54,17 +54,17 @@ impl ReceiveFlow {
         }
     }
 
-    pub fn widen_streams(&mut self) {
+    pub(crate) fn widen_streams(&mut self) {
         self.stream_size = MEMBER_STREAM_WINDOW_BYTES;
     }
 
     /// Returns the window with which the client begins a stream. It knows only the settings, and not `stream_size`.
-    pub fn first_stream_window(&self) -> usize {
+    pub(crate) fn first_stream_window(&self) -> usize {
         self.stream_window(0).min(STREAM_WINDOW_BYTES)
     }
 
     /// Returns the size of a stream's window, if the owner has memory for `allowed` bytes of it.
-    pub fn stream_window(&self, allowed: usize) -> usize {
+    pub(super) fn stream_window(&self, allowed: usize) -> usize {
         match self.throttle {
             ThrottleState::On => allowed.clamp(THROTTLED_WINDOW_BYTES, STREAM_WINDOW_BYTES),
             ThrottleState::Off | ThrottleState::Announced(_) => self.stream_size,
@@ -72,7 +72,7 @@ impl ReceiveFlow {
     }
 
     /// Returns the size of an update for the connection's window, if one is due.
-    pub fn refill(&mut self) -> Option<usize> {
+    pub(super) fn refill(&mut self) -> Option<usize> {
         // In a throttle the windows of the streams are the bound.
         self.window.refill(self.size, if self.throttle == ThrottleState::On { 0 } else { self.held })
     }

@@ -44,7 +44,7 @@ enum ShutdownPhase {
 }
 
 impl Lifecycle {
-    pub fn new(now: Instant) -> Lifecycle {
+    pub(super) fn new(now: Instant) -> Lifecycle {
         Lifecycle {
             greeting_due: Some(now + PREFACE_TIMEOUT),
             silent_since: now,
@@ -56,16 +56,16 @@ impl Lifecycle {
         }
     }
 
-    pub fn record_activity(&mut self, now: Instant) {
+    pub(crate) fn record_activity(&mut self, now: Instant) {
         self.silent_since = now;
         self.has_pinged = false;
     }
 
-    pub fn record_confirmation(&mut self, now: Instant) {
+    pub(crate) fn record_confirmation(&mut self, now: Instant) {
         self.round_trip.get_or_insert((now - self.opened).min(ROUND_TRIP_MAX));
     }
 
-    pub fn is_draining(&self) -> bool {
+    pub(crate) fn is_draining(&self) -> bool {
         matches!(self.phase, ShutdownPhase::Draining(_))
     }
 

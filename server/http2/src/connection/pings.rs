@@ -43,7 +43,7 @@ impl Connection {
 
 impl BandwidthProbe {
     /// Counts data that is about to be sent to a client whose streams begin with `window`.
-    pub fn count(&mut self, len: usize, window: i64, output: &mut OutputBuffer) {
+    pub(super) fn count(&mut self, len: usize, window: i64, output: &mut OutputBuffer) {
         if self.sent_bytes + len as i64 >= window / 2 {
             self.acknowledge(output);
         }
@@ -51,7 +51,7 @@ impl BandwidthProbe {
     }
 
     /// Sends the acknowledgement that waits, if there is one.
-    pub fn acknowledge(&mut self, output: &mut OutputBuffer) {
+    pub(super) fn acknowledge(&mut self, output: &mut OutputBuffer) {
         if self.due.take().is_some() {
             self.sent_bytes = 0;
             output.frame(PING, ACK, 0, &PROBE_PING);

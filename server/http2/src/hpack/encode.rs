@@ -48,14 +48,14 @@ pub(crate) enum HpackEncoder {
 
 impl HpackEncoder {
     /// Takes the client's limit for the table.
-    pub fn limit(&mut self, bytes: usize) {
+    pub(crate) fn limit(&mut self, bytes: usize) {
         if bytes < TABLE_BYTES {
             *self = HpackEncoder::Shrinking;
         }
     }
 
     /// Returns the bytes of a block in two parts. Blocks must be sent in the order of these calls.
-    pub fn encode<'b>(&mut self, block: &'b HeaderBlock) -> [&'b [u8]; 2] {
+    pub(crate) fn encode<'b>(&mut self, block: &'b HeaderBlock) -> [&'b [u8]; 2] {
         let (resize, table): (&[u8], _) = match *self {
             HpackEncoder::Shrinking => (b"\x20", HpackEncoder::Unused),
             table => (b"", table),

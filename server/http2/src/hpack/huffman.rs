@@ -70,7 +70,7 @@ static SHORT_CODES: [(u8, u8); 256] = {
 };
 
 /// Appends the decoded bytes to `out`. Returns false if `coded` is not valid.
-pub fn decode(coded: &[u8], out: &mut Vec<u8>) -> bool {
+pub(super) fn decode(coded: &[u8], out: &mut Vec<u8>) -> bool {
     let mut coded = coded.iter();
     // The unread bits are the highest `count` of `bits`.
     let mut bits = 0u64;

@@ -20,11 +20,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-pub const USUAL: Settings =
+pub(crate) const USUAL: Settings =
     Settings { streams_max: 32_768, pings: PingPolicy::Apart(Duration::from_secs(5)), keep_alive: None };
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Seen {
+pub(crate) enum Seen {
     Head,
     Data(usize),
     End,
@@ -32,13 +32,13 @@ pub enum Seen {
     Reset,
 }
 
-pub struct Client {
+pub(crate) struct Client {
     pub server: Connection,
     pub now: Instant,
     pub seen: Vec<(StreamId, Seen)>,
 }
 
-pub fn note(seen: &mut Vec<(StreamId, Seen)>) -> impl FnMut(StreamId, StreamEvent<'_>) {
+pub(crate) fn note(seen: &mut Vec<(StreamId, Seen)>) -> impl FnMut(StreamId, StreamEvent<'_>) {
     |id, event| {
         let event = match event {
             StreamEvent::Head(_) => Seen::Head,
@@ -51,22 +51,22 @@ pub fn note(seen: &mut Vec<(StreamId, Seen)>) -> impl FnMut(StreamId, StreamEven
     }
 }
 
-pub fn frame(kind: u8, flags: u8, id: StreamId, payload: &[u8]) -> Vec<u8> {
+pub(crate) fn frame(kind: u8, flags: u8, id: StreamId, payload: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     frame::write(&mut out, kind, flags, id, payload);
     out
 }
 
-pub fn setting(name: u16, value: u32) -> Vec<u8> {
+pub(crate) fn setting(name: u16, value: u32) -> Vec<u8> {
     frame(SETTINGS, 0, 0, &[&name.to_be_bytes()[..], &value.to_be_bytes()].concat())
 }
 
-pub fn window(id: StreamId, bytes: u32) -> Vec<u8> {
+pub(crate) fn window(id: StreamId, bytes: u32) -> Vec<u8> {
     frame(WINDOW_UPDATE, 0, id, &bytes.to_be_bytes())
 }
 
 /// Returns the frames of `POST /` with these further fields.
-pub fn request(id: StreamId, flags: u8, fields: &[(&str, &str)]) -> Vec<u8> {
+pub(crate) fn request(id: StreamId, flags: u8, fields: &[(&str, &str)]) -> Vec<u8> {
     let mut block = vec![0x83, 0x84, 0x86];
     fields.iter().for_each(|(name, value)| literal(&mut block, name.as_bytes(), value.as_bytes()));
     let (mut out, last) = (Vec::new(), (block.len() - 1) / FRAME_BYTES_MAX);
@@ -77,17 +77,17 @@ pub fn request(id: StreamId, flags: u8, fields: &[(&str, &str)]) -> Vec<u8> {
     out
 }
 
-pub fn number(payload: &[u8]) -> u32 {
+pub(crate) fn number(payload: &[u8]) -> u32 {
     u32::from_be_bytes(*payload.first_chunk().expect("four bytes"))
 }
 
 impl Client {
-    pub fn usual() -> Client {
+    pub(crate) fn usual() -> Client {
         Client::with(USUAL, None, Instant::now())
     }
 
     /// Returns a client after both greetings.
-    pub fn with(settings: Settings, debts: Option<Arc<ListenerDebt>>, now: Instant) -> Client {
+    pub(crate) fn with(settings: Settings, debts: Option<Arc<ListenerDebt>>, now: Instant) -> Client {
         let mut client = Client { server: Connection::new(settings, debts, now), now, seen: Vec::new() };
         client.say(&[PREFACE, &frame(SETTINGS, 0, 0, &[])].concat());
         client.read();
@@ -95,7 +95,7 @@ impl Client {
     }
 
     /// Lets the server handle the bytes, in as many turns and as much time as it wants.
-    pub fn try_say(&mut self, mut bytes: &[u8]) -> Result<(), ConnectionError> {
+    pub(crate) fn try_say(&mut self, mut bytes: &[u8]) -> Result<(), ConnectionError> {
         loop {
             self.server.tick(self.now);
             let read = match self.server.next_input() {
@@ -112,18 +112,18 @@ impl Client {
     }
 
     #[track_caller]
-    pub fn say(&mut self, bytes: &[u8]) {
+    pub(crate) fn say(&mut self, bytes: &[u8]) {
         self.try_say(bytes).expect("the connection stays");
     }
 
-    pub fn wait(&mut self, time: Duration) -> Result<(), ConnectionError> {
+    pub(crate) fn wait(&mut self, time: Duration) -> Result<(), ConnectionError> {
         self.now += time;
         self.server.tick(self.now);
         self.server.expire()
     }
 
     /// Lets the server answer a stream with `len` bytes.
-    pub fn answer(&mut self, id: StreamId, len: usize, stall_policy: StallPolicy) {
+    pub(crate) fn answer(&mut self, id: StreamId, len: usize, stall_policy: StallPolicy) {
         self.server.respond(id, &HeaderBlock::GrpcHead, false);
         self.server.send(
             id,
@@ -134,7 +134,7 @@ impl Client {
     }
 
     /// Reads all frames that the server can send.
-    pub fn read(&mut self) -> Vec<(FrameHeader, Vec<u8>)> {
+    pub(crate) fn read(&mut self) -> Vec<(FrameHeader, Vec<u8>)> {
         let mut frames = Vec::new();
         loop {
             self.server.fill(&mut note(&mut self.seen));
@@ -146,7 +146,7 @@ impl Client {
     }
 
     /// Reads, and returns the stream and the first number of each frame of one type.
-    pub fn numbers(&mut self, kind: u8) -> Vec<(StreamId, u32)> {
+    pub(crate) fn numbers(&mut self, kind: u8) -> Vec<(StreamId, u32)> {
         let frames = self.read().into_iter().filter(|(header, _)| header.kind == kind);
         frames.map(|(header, payload)| (header.stream, number(&payload))).collect()
     }

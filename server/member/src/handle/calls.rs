@@ -179,15 +179,6 @@ impl Member {
         self.range_in_parts_with(request, move || first_bytes_max)
     }
 
-    /// Runs a transaction, and reads no more than `first_bytes_max` bytes of its ranges now.
-    pub async fn txn_in_parts(
-        &self,
-        request: pb::TxnRequest,
-        first_bytes_max: usize,
-    ) -> Result<TxnResult, RpcError> {
-        self.txn_in_parts_with(request, || first_bytes_max).await
-    }
-
     /// Reads the next pairs of a response into one buffer: at least one, if there are any.
     pub fn next_part(
         &self,
@@ -330,11 +321,6 @@ impl Member {
     /// Returns the full header for a response that is made now (HDR-3).
     pub fn header(&self) -> pb::ResponseHeader {
         self.shared().reads.header()
-    }
-
-    /// Returns the header for responses of the Cluster service, which has no revision (HDR-7).
-    pub fn cluster_header(&self) -> pb::ResponseHeader {
-        self.shared().cluster.header_at(0)
     }
 
     /// Returns why a proposal from the time `started` is late.

@@ -102,7 +102,7 @@ macro_rules! part {
 
 impl MemberParts {
     /// Builds the parts, and starts the threads.
-    pub fn start(opened: OpenMember, observer: Arc<dyn Observer>) -> Result<MemberParts, StartError> {
+    pub(crate) fn start(opened: OpenMember, observer: Arc<dyn Observer>) -> Result<MemberParts, StartError> {
         let failed = |text: String| StartError::Ended(MemberFailure::other(text));
         let passwords = PasswordHasher::new(opened.options.auth.bcrypt_cost)
             .map_err(|error| failed(format!("cannot draw random bytes: {error}")))?;

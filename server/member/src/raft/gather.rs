@@ -49,11 +49,11 @@ impl OpenBatch {
 }
 
 impl WriteGatherer {
-    pub fn new(now: Instant) -> WriteGatherer {
+    pub(super) fn new(now: Instant) -> WriteGatherer {
         WriteGatherer { next_batch: now, retry: now, credit: REWARD, batch: None, is_steady: false }
     }
 
-    pub fn add(&mut self, now: Instant, bytes: usize) {
+    pub(super) fn add(&mut self, now: Instant, bytes: usize) {
         let batch = self.batch.get_or_insert(OpenBatch { first: now, last: now, writes: 0, bytes: 0 });
         batch.last = now;
         batch.writes += 1;
@@ -61,7 +61,7 @@ impl WriteGatherer {
     }
 
     /// Returns true if the writes that were added must wait. Otherwise they count as sent.
-    pub fn should_wait(&mut self, now: Instant) -> bool {
+    pub(crate) fn should_wait(&mut self, now: Instant) -> bool {
         let is_due = now >= self.next_batch;
         let Some(batch) = &self.batch else {
             self.is_steady &= !is_due;
@@ -86,12 +86,12 @@ impl WriteGatherer {
 
     /// Returns when to call [`WriteGatherer::should_wait`] again. In a steady stream the time is known before the next
     /// write comes, so that write need not wake a thread to set a timer.
-    pub fn deadline(&self) -> Option<Instant> {
+    pub(super) fn deadline(&self) -> Option<Instant> {
         (self.batch.is_some() || self.is_steady).then_some(self.next_batch)
     }
 
     /// Returns whether the last wait has paid, so that the next write will wait too.
-    pub fn is_steady(&self) -> bool {
+    pub(crate) fn is_steady(&self) -> bool {
         self.is_steady
     }
 

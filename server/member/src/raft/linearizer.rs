@@ -41,7 +41,7 @@ impl Linearizer {
     ///
     /// # Errors
     /// If there is no leader to ask, or the leader changed meanwhile (KV-25).
-    pub async fn linearize(&self) -> Result<(), RpcError> {
+    pub(crate) async fn linearize(&self) -> Result<(), RpcError> {
         // A leader that is alone has applied everything that was ever answered.
         if self.cluster.raft.reads_alone.load(Ordering::Acquire) {
             return Ok(());
@@ -67,7 +67,7 @@ impl Linearizer {
     }
 
     /// As [`Linearizer::linearize`], but asks the next leader if the leader changes within the request timeout.
-    pub async fn catch_up(&self) -> Result<(), RpcError> {
+    pub(crate) async fn catch_up(&self) -> Result<(), RpcError> {
         let mut deadline = None;
         loop {
             let result = self.linearize().await;
@@ -84,7 +84,7 @@ impl Linearizer {
     }
 
     /// Waits a moment for this member to be healthy, and otherwise sends the client to another one.
-    pub async fn wait_until_healthy(&self) -> Result<(), RpcError> {
+    pub(crate) async fn wait_until_healthy(&self) -> Result<(), RpcError> {
         let mut health = self.cluster.raft.health.subscribe();
         let hold = self.options.request_timeout() / UNHEALTHY_HOLD_PART;
         let recovery = health.wait_for(|health| !health.redirects_clients());
@@ -102,7 +102,7 @@ impl Linearizer {
     }
 
     /// Returns the refusal for a read that failed to catch up. Nothing was executed, so another member may serve it.
-    pub fn read_error(&self, error: RpcError) -> RpcError {
+    pub(crate) fn read_error(&self, error: RpcError) -> RpcError {
         match error {
             errors::STOPPED | STORE_DAMAGED => RETRY_ELSEWHERE,
             errors::TIMEOUT if self.receives_snapshot() => RETRY_ELSEWHERE,
@@ -111,7 +111,7 @@ impl Linearizer {
     }
 
     /// Refuses a client's write if the member has ended, or is about to restart from a snapshot.
-    pub async fn check_can_respond(&self) -> Result<(), RpcError> {
+    pub(crate) async fn check_can_respond(&self) -> Result<(), RpcError> {
         if self.life.is_ended() {
             return Err(RETRY_ELSEWHERE);
         }

@@ -37,12 +37,12 @@ pub(crate) struct Preloader {
 }
 
 impl Preloader {
-    pub fn new(clock: MemberClock, reader: Reader, pool: DiskReadPool) -> Preloader {
+    pub(crate) fn new(clock: MemberClock, reader: Reader, pool: DiskReadPool) -> Preloader {
         Preloader { clock, reader, pool, next_sample_ms: 0.into(), old_values_wanted: false.into() }
     }
 
     /// Waits until the pages that a client's command will read are in memory. It never blocks the thread.
-    pub async fn before_proposal(&self, client: ClientId, command: &Command) {
+    pub(crate) async fn before_proposal(&self, client: ClientId, command: &Command) {
         let now_ms = self.clock.now_ms();
         // The proposer itself looks up the size of a value that a put keeps.
         if !self.reader.is_cold(now_ms) && !keeps_a_value(command) {
@@ -61,7 +61,7 @@ impl Preloader {
 
     /// Loads the pages that committed entries will read, and blocks meanwhile. `old_values_wanted` returns whether a
     /// watcher wants the values that they replace.
-    pub fn before_apply(
+    pub(crate) fn before_apply(
         &self,
         now_ms: u64,
         batch: &[CommittedEntry<LocalProposal>],

@@ -76,7 +76,11 @@ pub(crate) struct Proposer {
 
 impl Proposer {
     /// Sends a request through the Raft log and waits until it is applied here.
-    pub async fn propose(&self, client: &ClientContext, command: Command) -> Result<ApplyResult, RpcError> {
+    pub(crate) async fn propose(
+        &self,
+        client: &ClientContext,
+        command: Command,
+    ) -> Result<ApplyResult, RpcError> {
         self.linearizer.check_can_respond().await?;
         let by = self.auth.identity(client).await?;
         let encoded = self.encode(&command, by.as_ref())?;
@@ -88,7 +92,7 @@ impl Proposer {
     }
 
     /// Proposes a command in the name of the member. It waits for admission in the queue of `client`.
-    pub async fn propose_as_member(
+    pub(crate) async fn propose_as_member(
         &self,
         client: ClientId,
         command: Command,
@@ -98,7 +102,7 @@ impl Proposer {
     }
 
     /// Proposes an entry that is no [`Command`], and that is encoded already.
-    pub async fn propose_bytes(
+    pub(crate) async fn propose_bytes(
         &self,
         client: ClientId,
         id: u64,
@@ -109,7 +113,11 @@ impl Proposer {
     }
 
     /// Proposes a change of the registry, unless a member would skip it.
-    pub async fn change_registry(&self, client: ClientId, change: RegistryChange) -> Result<(), RpcError> {
+    pub(crate) async fn change_registry(
+        &self,
+        client: ClientId,
+        change: RegistryChange,
+    ) -> Result<(), RpcError> {
         if !self.cluster.may_change_registry() {
             return Err(MEMBER_TOO_OLD);
         }
@@ -122,7 +130,7 @@ impl Proposer {
     }
 
     /// Proposes a change of the membership. The caller decides how long to wait (CL-12).
-    pub async fn propose_change(
+    pub(crate) async fn propose_change(
         &self,
         client: ClientId,
         change: ConfChange,
@@ -147,12 +155,12 @@ impl Proposer {
     }
 
     /// Sends a request of the member itself through the Raft log.
-    pub fn propose_own(&self, command: Command, reply_to: ReplyTo) {
+    pub(crate) fn propose_own(&self, command: Command, reply_to: ReplyTo) {
         self.propose_together([(command, reply_to)]);
     }
 
     /// Proposes commands of this member as one group: they share a write of the WAL and a message to each peer.
-    pub fn propose_together(&self, commands: impl IntoIterator<Item = (Command, ReplyTo)>) {
+    pub(crate) fn propose_together(&self, commands: impl IntoIterator<Item = (Command, ReplyTo)>) {
         let proposals = commands.into_iter().map(|(command, reply_to)| {
             let id = self.ids.draw();
             let data = command.encode(id);

@@ -24,12 +24,12 @@ pub(crate) struct AddressPermit {
 }
 
 impl AddressLimiter {
-    pub fn new(all: usize, of_one: usize) -> AddressLimiter {
+    pub(crate) fn new(all: usize, of_one: usize) -> AddressLimiter {
         AddressLimiter { all: Arc::new(Semaphore::new(all)), of_one, by_address: Mutex::default() }
     }
 
     /// Waits for a permit for a caller from this address.
-    pub async fn acquire(&self, address: &str) -> AddressPermit {
+    pub(crate) async fn acquire(&self, address: &str) -> AddressPermit {
         let own = {
             let mut by_address = self.by_address.lock();
             // Each permit and each waiting caller holds a reference. Without any the address can be forgotten.

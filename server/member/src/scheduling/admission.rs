@@ -64,7 +64,7 @@ impl Default for AdmissionQueue {
 
 impl AdmissionQueue {
     /// Waits for the turn of a write of `bytes`. `gap` is how many entries the state is behind.
-    pub async fn enter(&self, client: ClientId, bytes: usize, gap: u64) -> Result<Permit, RpcError> {
+    pub(crate) async fn enter(&self, client: ClientId, bytes: usize, gap: u64) -> Result<Permit, RpcError> {
         if gap > GAP_MAX {
             return Err(errors::REQUEST_TOO_MANY_REQUESTS);
         }
@@ -95,12 +95,12 @@ impl AdmissionQueue {
     }
 
     /// Returns true if writes have lately come one at a time.
-    pub fn writes_come_alone(&self) -> bool {
+    pub(crate) fn writes_come_alone(&self) -> bool {
         self.lone_writes.load(Relaxed) >= LONE_WRITES_MIN
     }
 
     /// Notes a batch of applied entries, and what the overlay can still take if checkpoints are behind.
-    pub fn applied(
+    pub(crate) fn applied(
         &self,
         now: Instant,
         entries: usize,
@@ -114,22 +114,22 @@ impl AdmissionQueue {
         });
     }
 
-    pub fn set_headroom(&self, headroom: Option<u64>) {
+    pub(crate) fn set_headroom(&self, headroom: Option<u64>) {
         self.change(Instant::now(), |scheduler, now_us| scheduler.set_headroom(now_us, headroom));
     }
 
     /// Takes back the permit of a write that was not applied.
-    pub fn release(&self, permit: Permit) {
+    pub(crate) fn release(&self, permit: Permit) {
         self.change(Instant::now(), |scheduler, _| scheduler.release(permit));
     }
 
     /// Returns the cost of the writes that are on their way or wait.
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         let stats = self.state.lock().scheduler.stats();
         stats.admitted_bytes + stats.queued_bytes
     }
 
-    pub fn metrics(&self) -> AdmissionMetrics {
+    pub(crate) fn metrics(&self) -> AdmissionMetrics {
         let state = self.state.lock();
         AdmissionMetrics {
             stats: state.scheduler.stats(),
@@ -139,7 +139,7 @@ impl AdmissionQueue {
     }
 
     /// Refuses all callers that wait, and all later ones.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         let mut state = self.state.lock();
         state.is_closed = true;
         state.scheduler.cancel_all();

@@ -25,12 +25,12 @@ pub(crate) struct DiskReadPool {
 }
 
 impl DiskReadPool {
-    pub fn new(clock: MemberClock) -> DiskReadPool {
+    pub(crate) fn new(clock: MemberClock) -> DiskReadPool {
         DiskReadPool { clock, permits: FairSemaphore::new(DISK_READS_MAX, SPARE_DISK_READS) }
     }
 
     /// Waits for the client's turn, and runs `read` on a thread that may block.
-    pub async fn run<T: Send + 'static>(
+    pub(crate) async fn run<T: Send + 'static>(
         &self,
         client: ClientId,
         read: impl FnOnce() -> T + Send + 'static,

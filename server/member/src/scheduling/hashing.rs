@@ -61,7 +61,7 @@ impl Default for HashScheduler {
 
 impl HashScheduler {
     /// Returns the hash for a request. `make` computes it, once it has the permit.
-    pub async fn request<F>(
+    pub(crate) async fn request<F>(
         self: &Arc<Self>,
         request: HashRequest,
         make: impl FnOnce(HashPermit) -> F + Send + 'static,
@@ -73,7 +73,7 @@ impl HashScheduler {
     }
 
     /// Returns the number of the hash that is being made.
-    pub fn running(&self) -> Option<u64> {
+    pub(crate) fn running(&self) -> Option<u64> {
         (self.permit.available_permits() == 0).then(|| self.begun.load(Ordering::Relaxed))
     }
 

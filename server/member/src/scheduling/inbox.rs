@@ -12,7 +12,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
 /// One queue.
-pub struct Inbox<T> {
+pub(crate) struct Inbox<T> {
     inner: Mutex<InboxState<T>>,
     filled: Condvar,
 }
@@ -34,7 +34,7 @@ impl<T> Default for Inbox<T> {
 
 impl<T> Inbox<T> {
     /// Adds an item. Returns it if the queue is closed.
-    pub fn push(&self, item: T) -> Result<(), T> {
+    pub(crate) fn push(&self, item: T) -> Result<(), T> {
         let mut inner = self.inner.lock();
         if inner.closed {
             return Err(item);
@@ -46,7 +46,7 @@ impl<T> Inbox<T> {
 
     /// Adds several items with at most one wake-up. A closed queue drops them: its consumer has ended, and with it
     /// all callers that could use an answer.
-    pub fn extend(&self, items: impl IntoIterator<Item = T>) {
+    pub(crate) fn extend(&self, items: impl IntoIterator<Item = T>) {
         let mut inner = self.inner.lock();
         if !inner.closed {
             inner.items.extend(items);
@@ -67,14 +67,14 @@ impl<T> Inbox<T> {
 
     /// Waits up to `timeout` for an item, and takes everything out. Returns false once the queue is closed and
     /// empty.
-    pub fn drain(&self, into: &mut Vec<T>, timeout: Duration) -> bool {
+    pub(crate) fn drain(&self, into: &mut Vec<T>, timeout: Duration) -> bool {
         let mut inner = self.filled(timeout);
         into.append(&mut inner.items);
         !(inner.closed && into.is_empty())
     }
 
     /// Waits up to `timeout` for an item, and takes nothing out.
-    pub fn wait(&self, timeout: Duration) {
+    pub(crate) fn wait(&self, timeout: Duration) {
         drop(self.filled(timeout));
     }
 
@@ -90,13 +90,13 @@ impl<T> Inbox<T> {
     }
 
     /// Closes the queue for a consumer that ends, and drops the items, so that no caller waits for their answers.
-    pub fn abandon(&self) {
+    pub(crate) fn abandon(&self) {
         self.close();
         drop(std::mem::take(&mut self.inner.lock().items));
     }
 
     /// Closes the queue. Items that are in it still come out.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.inner.lock().closed = true;
         self.filled.notify_all();
     }

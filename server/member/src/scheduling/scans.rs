@@ -57,18 +57,18 @@ pub(crate) struct ScanPermit {
 
 impl ScanScheduler {
     /// Returns the number of long reads that have begun.
-    pub fn under_way(&self) -> u64 {
+    pub(crate) fn under_way(&self) -> u64 {
         self.permits.taken() as u64
     }
 
     /// Waits for a permit.
-    pub async fn acquire(&self, client: ClientId, sorts: bool) -> ScanPermit {
+    pub(crate) async fn acquire(&self, client: ClientId, sorts: bool) -> ScanPermit {
         let sort = if sorts { Some(self.sorts.acquire(client).await) } else { None };
         ScanPermit { _sort: sort, _scan: self.permits.acquire(client).await }
     }
 
     /// Prepares a read. The caller keeps the second value while it waits for the result.
-    pub fn begin(&self, client: ClientId) -> (Arc<LongScan>, AbandonGuard) {
+    pub(crate) fn begin(&self, client: ClientId) -> (Arc<LongScan>, AbandonGuard) {
         let scan = Arc::new(LongScan {
             fair_lock: self.fair_lock.clone(),
             client,
@@ -87,7 +87,7 @@ pub(crate) struct LongScan {
 
 impl LongScan {
     /// Does the work in turns, on a thread that may block.
-    pub fn run<T>(&self, work: impl FnOnce() -> T) -> T {
+    pub(crate) fn run<T>(&self, work: impl FnOnce() -> T) -> T {
         /// Ends the turn, even if the work panics.
         struct FairLockGuard<'r>(&'r FairLock);
         impl Drop for FairLockGuard<'_> {

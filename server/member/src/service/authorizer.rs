@@ -35,16 +35,16 @@ pub(crate) struct AuthContext {
 }
 
 impl AuthContext {
-    pub fn grants(&self) -> Grants<'_> {
+    pub(crate) fn grants(&self) -> Grants<'_> {
         self.auth.grants(self.by.as_ref())
     }
 
     /// Returns the permissions of the same user in a newer state.
-    pub fn grants_in<'a>(&self, newer: &'a Auth) -> Grants<'a> {
+    pub(crate) fn grants_in<'a>(&self, newer: &'a Auth) -> Grants<'a> {
         newer.grants_now(self.by.as_ref().map(|by| &*by.user))
     }
 
-    pub fn is_of(&self, auth: &Auth) -> bool {
+    pub(crate) fn is_of(&self, auth: &Auth) -> bool {
         (self.auth.revision(), self.auth.enabled()) == (auth.revision(), auth.enabled())
     }
 }
@@ -67,7 +67,7 @@ pub(crate) struct Authorizer {
 impl Authorizer {
     /// Returns whether a log line about a request may name the caller: a user that is known now, or any caller while
     /// authentication is off. Does not wait.
-    pub fn is_caller_known(&self, client: &ClientContext) -> bool {
+    pub(crate) fn is_caller_known(&self, client: &ClientContext) -> bool {
         if !self.users.enabled() {
             return true;
         }
@@ -82,7 +82,7 @@ impl Authorizer {
 
     /// Returns the user whose share the caller uses. With authentication on, all unknown callers share the empty name.
     /// Does not wait.
-    pub fn caller_name(&self, client: &ClientContext) -> Option<Arc<str>> {
+    pub(crate) fn caller_name(&self, client: &ClientContext) -> Option<Arc<str>> {
         let user = match (&client.caller, &self.jwt) {
             (Caller::Certificate(user), _) => return Some(user.clone()),
             _ if !self.users.enabled() => return None,
@@ -95,7 +95,7 @@ impl Authorizer {
 
     /// Returns the identity of the caller. Returns `None` while authentication is off, and for a caller that does not
     /// identify itself.
-    pub async fn identity(&self, client: &ClientContext) -> Result<Option<Identity>, RpcError> {
+    pub(crate) async fn identity(&self, client: &ClientContext) -> Result<Option<Identity>, RpcError> {
         if !self.users.enabled() {
             return Ok(None);
         }
@@ -133,7 +133,7 @@ impl Authorizer {
     }
 
     /// Other members may have applied the login already, so this member catches up first (AU-25).
-    pub async fn user_after_catching_up(&self, token: &str) -> Result<Arc<str>, RpcError> {
+    pub(crate) async fn user_after_catching_up(&self, token: &str) -> Result<Arc<str>, RpcError> {
         let index = tokens::index_of(token).ok_or(errors::INVALID_AUTH_TOKEN)?;
         if index > self.cluster.raft.applied_index.load(Ordering::Acquire) {
             self.linearizer.catch_up().await?;
@@ -142,7 +142,7 @@ impl Authorizer {
     }
 
     /// Returns the user of a simple token, which counts as a use of it.
-    pub fn user_of(&self, token: &str) -> Option<Arc<str>> {
+    pub(crate) fn user_of(&self, token: &str) -> Option<Arc<str>> {
         let (letters, _) = token.split_once('.')?;
         let known = tokens::name(&fingerprint(letters), tokens::index_of(token)?);
         let ttl_ms = self.options.auth.token_ttl_ms;
@@ -150,7 +150,7 @@ impl Authorizer {
     }
 
     /// Returns the caller with its permissions, or `None` if there is nothing to check.
-    pub async fn auth_context(&self, client: &ClientContext) -> Result<Option<AuthContext>, RpcError> {
+    pub(crate) async fn auth_context(&self, client: &ClientContext) -> Result<Option<AuthContext>, RpcError> {
         if !self.users.enabled() || matches!(client.caller, Caller::Itself) {
             return Ok(None);
         }
@@ -176,7 +176,7 @@ impl Authorizer {
     }
 
     /// Checks that the caller has an identity.
-    pub async fn check_known(&self, client: &ClientContext) -> Result<(), RpcError> {
+    pub(crate) async fn check_known(&self, client: &ClientContext) -> Result<(), RpcError> {
         if !self.users.enabled() {
             return Ok(());
         }
@@ -184,7 +184,7 @@ impl Authorizer {
     }
 
     /// Checks that the caller has the role root.
-    pub async fn check_root(&self, client: &ClientContext) -> Result<(), RpcError> {
+    pub(crate) async fn check_root(&self, client: &ClientContext) -> Result<(), RpcError> {
         if !self.users.enabled() {
             return Ok(());
         }
@@ -193,7 +193,7 @@ impl Authorizer {
 
     /// Checks that the caller has the role root, by permissions that are as fresh as the request. This is for changes
     /// that apply does not check again, because members of earlier builds would not.
-    pub async fn check_root_now(&self, client: &ClientContext) -> Result<(), RpcError> {
+    pub(crate) async fn check_root_now(&self, client: &ClientContext) -> Result<(), RpcError> {
         if !self.users.enabled() {
             return Ok(());
         }
@@ -206,7 +206,11 @@ impl Authorizer {
     ///
     /// # Errors
     /// If the caller does not have the permission.
-    pub async fn check_method(&self, client: &ClientContext, permission: Permission) -> Result<(), RpcError> {
+    pub(crate) async fn check_method(
+        &self,
+        client: &ClientContext,
+        permission: Permission,
+    ) -> Result<(), RpcError> {
         match permission {
             Permission::Root => self.check_root(client).await,
             Permission::AnyUser | Permission::AnyUserGetElseRoot => self.check_known(client).await,
@@ -229,7 +233,7 @@ impl Authorizer {
     /// Refuses a write that the caller may not make, before it goes into the Raft log. Two checks are left to apply:
     /// those of the keys of a lease and, while an alarm is on, all checks of known users, because the refusal of the
     /// alarm comes first (AL-7). A caller without an identity puts nothing into the Raft log.
-    pub async fn check_write(
+    pub(crate) async fn check_write(
         &self,
         client: &ClientContext,
         command: &Command,
@@ -265,7 +269,7 @@ impl Authorizer {
     }
 
     /// Reads what `check` allows. Checks and reads again if permissions changed meanwhile (AU-20).
-    pub async fn guarded<R: Clone, T, F>(
+    pub(crate) async fn guarded<R: Clone, T, F>(
         &self,
         client: &ClientContext,
         request: R,
@@ -290,7 +294,7 @@ impl Authorizer {
     ///
     /// # Errors
     /// If the changed keys cannot be used. The earlier keys then stay in use.
-    pub fn reload_keys(&self) -> Result<bool, KeyError> {
+    pub(crate) fn reload_keys(&self) -> Result<bool, KeyError> {
         self.jwt.as_deref().map_or(Ok(false), JwtProvider::reload_if_changed)
     }
 }

@@ -94,7 +94,7 @@ fn is_fresh(report: &BackupFacts, now_ms: i64) -> bool {
 }
 
 impl BackupTracker {
-    pub fn new(
+    pub(crate) fn new(
         cluster: Arc<ClusterState>,
         proposer: Arc<Proposer>,
         history: Arc<std::sync::Mutex<History>>,
@@ -112,7 +112,7 @@ impl BackupTracker {
         }
     }
 
-    pub fn history_record(&self) -> HistoryRecord {
+    pub(crate) fn history_record(&self) -> HistoryRecord {
         History::lock(&self.history).record
     }
 
@@ -131,7 +131,7 @@ impl BackupTracker {
     }
 
     /// Returns the facts of each target that has called this member, or that the cluster remembers.
-    pub fn facts_of_targets(&self) -> Vec<BackupFacts> {
+    pub(crate) fn facts_of_targets(&self) -> Vec<BackupFacts> {
         let mut all = self.reports();
         all.retain(|report| !report.target.is_empty());
         let remembered = History::lock(&self.history).backup_targets().to_vec();
@@ -149,7 +149,7 @@ impl BackupTracker {
     }
 
     /// Returns the report with the newest point among the backups that have called last.
-    pub fn facts(&self) -> Option<BackupFacts> {
+    pub(crate) fn facts(&self) -> Option<BackupFacts> {
         let reports = self.reports();
         let Some(last_ms) = reports.iter().map(|report| report.reported_ms).max() else {
             return self.history_record().has_backup.then(|| self.unheard(String::new()));
@@ -158,7 +158,7 @@ impl BackupTracker {
     }
 
     /// Of two backups that run at once with one target, the one with the newer point counts.
-    pub fn record(&self, mut facts: BackupFacts) {
+    pub(crate) fn record(&self, mut facts: BackupFacts) {
         let received_at = Instant::now();
         facts.reported_ms = unix_ms();
         // The point may have its time from before a step of the clock.
@@ -187,7 +187,7 @@ impl BackupTracker {
 
     /// Makes the cluster remember its backup to `target`, and gives the history an id if it has none, or has
     /// `forked_id`. The member must have caught up. The backup works without all this, so a failure is no error.
-    pub async fn register(&self, target: &str, forked_id: u64) {
+    pub(crate) async fn register(&self, target: &str, forked_id: u64) {
         let seen_index = self.cluster.raft.applied_index.load(Ordering::Relaxed);
         let record = self.history_record();
         let mut entries = Vec::new();
@@ -235,7 +235,7 @@ impl BackupTracker {
     }
 
     /// Ends the warnings about a backup that has stopped, on all members.
-    pub async fn forget(&self) -> Result<(), RpcError> {
+    pub(crate) async fn forget(&self) -> Result<(), RpcError> {
         if !self.all_members_know_entries() {
             return Err(MEMBER_TOO_OLD);
         }
@@ -265,7 +265,7 @@ impl BackupTracker {
     }
 
     /// Replaces the hold of a backup, and ends it after [`HOLD_TIME`].
-    pub fn keep(self: &Arc<Self>, caller: u32, hold: RevisionHold) {
+    pub(crate) fn keep(self: &Arc<Self>, caller: u32, hold: RevisionHold) {
         let mut holds = self.holds.lock();
         let is_new = !holds.contains_key(&caller);
         if is_new && holds.len() == HOLDS_MAX {

@@ -30,7 +30,7 @@ pub(crate) type BaseMessages = mpsc::Receiver<Result<BaseResponse, RpcError>>;
 type BaseSender = mpsc::Sender<Result<BaseResponse, RpcError>>;
 
 impl HistoryHandler {
-    pub async fn base(self: &Arc<Self>) -> Result<BaseMessages, RpcError> {
+    pub(crate) async fn base(self: &Arc<Self>) -> Result<BaseMessages, RpcError> {
         let permit = PERMITS.clone().acquire_owned().await.map_err(|_| errors::STOPPED)?;
         self.linearizer.catch_up().await?;
         self.leader_clock.refresh(RECENT).await;

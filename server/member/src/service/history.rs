@@ -72,7 +72,7 @@ pub(super) struct CapturedState {
 }
 
 impl HistoryHandler {
-    pub async fn times(
+    pub(crate) async fn times(
         &self,
         client: &ClientContext,
         request: TimesRequest,
@@ -101,7 +101,7 @@ impl HistoryHandler {
         self.reads.read(client.id, true, read).await
     }
 
-    pub async fn changes(
+    pub(crate) async fn changes(
         self: &Arc<Self>,
         client: &ClientContext,
         mut request: ChangesRequest,
@@ -240,7 +240,7 @@ impl HistoryHandler {
         Ok(CapturedState { stored, state, history_id, access_index, leases_index, steps, cursor })
     }
 
-    pub fn second_of(&self, revision: i64) -> Option<i64> {
+    pub(crate) fn second_of(&self, revision: i64) -> Option<i64> {
         let marks = Vec::from_iter(lock_timeline(&self.timeline).from_revision(revision).take(1).map(mark));
         second_of(&marks, revision)
     }

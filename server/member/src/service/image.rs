@@ -53,7 +53,7 @@ const SLOW_BYTES_PER_S: u64 = 100 << 20;
 pub(super) static PERMITS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(IMAGES_MAX)));
 
 /// The messages of an image.
-pub type SnapshotChunks = mpsc::Receiver<Result<SnapshotResponse, RpcError>>;
+pub(crate) type SnapshotChunks = mpsc::Receiver<Result<SnapshotResponse, RpcError>>;
 type ChunkSender = mpsc::Sender<Result<SnapshotResponse, RpcError>>;
 
 /// Begins an image of the store as it is now.

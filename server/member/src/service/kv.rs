@@ -49,7 +49,7 @@ pub(crate) struct KvHandler {
 
 impl KvHandler {
     /// Answers a whole range at once. This is for callers that expect few pairs.
-    pub async fn range(
+    pub(crate) async fn range(
         &self,
         client: &ClientContext,
         request: pb::RangeRequest,
@@ -61,7 +61,7 @@ impl KvHandler {
     }
 
     /// Returns the bytes of the pairs in a range as this member has them, if the caller may read them.
-    pub async fn measure_range(
+    pub(crate) async fn measure_range(
         &self,
         client: &ClientContext,
         request: pb::RangeRequest,
@@ -77,7 +77,7 @@ impl KvHandler {
     }
 
     /// Answers a range in parts. Once the read can begin, `first_bytes_max` gives the most bytes to read now.
-    pub async fn range_in_parts_with(
+    pub(crate) async fn range_in_parts_with(
         &self,
         client: &ClientContext,
         request: pb::RangeRequest,
@@ -102,7 +102,7 @@ impl KvHandler {
         done
     }
 
-    pub async fn put(
+    pub(crate) async fn put(
         &self,
         client: &ClientContext,
         request: pb::PutRequest,
@@ -120,7 +120,7 @@ impl KvHandler {
         }
     }
 
-    pub async fn delete_range(
+    pub(crate) async fn delete_range(
         &self,
         client: &ClientContext,
         request: pb::DeleteRangeRequest,
@@ -136,7 +136,7 @@ impl KvHandler {
     }
 
     /// Answers a whole transaction at once. This is for callers that expect few pairs.
-    pub async fn txn(
+    pub(crate) async fn txn(
         &self,
         client: &ClientContext,
         request: pb::TxnRequest,
@@ -153,7 +153,7 @@ impl KvHandler {
     }
 
     /// Runs a transaction, and reads no more than `first_bytes_max` bytes of its ranges now.
-    pub async fn txn_in_parts_with(
+    pub(crate) async fn txn_in_parts_with(
         &self,
         client: &ClientContext,
         request: pb::TxnRequest,
@@ -205,7 +205,7 @@ impl KvHandler {
         }
     }
 
-    pub async fn compact(
+    pub(crate) async fn compact(
         &self,
         client: &ClientContext,
         request: pb::CompactionRequest,

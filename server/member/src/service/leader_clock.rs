@@ -54,7 +54,7 @@ impl Measurement {
 }
 
 impl LeaderClock {
-    pub fn new(
+    pub(crate) fn new(
         cluster: Arc<ClusterState>,
         proposer: Arc<Proposer>,
         history: Arc<Mutex<History>>,
@@ -63,16 +63,16 @@ impl LeaderClock {
     }
 
     /// Returns the leader's time less this member's, as it was last measured.
-    pub fn offset_ms(&self) -> i64 {
+    pub(crate) fn offset_ms(&self) -> i64 {
         self.offset_ms.load(Ordering::Relaxed)
     }
 
-    pub fn now_ms(&self) -> i64 {
+    pub(crate) fn now_ms(&self) -> i64 {
         unix_ms() + self.offset_ms()
     }
 
     /// Measures the offset, unless that was tried within `age_max`. Returns whether the newest try has succeeded.
-    pub async fn refresh(&self, age_max: Duration) -> bool {
+    pub(crate) async fn refresh(&self, age_max: Duration) -> bool {
         let mut last = self.last.lock().await;
         let leader = self.cluster.raft.leader.load(Ordering::Relaxed);
         if leader == self.cluster.member_id.0 {

@@ -84,7 +84,7 @@ pub(crate) struct LeaseHandler {
 }
 
 impl LeaseHandler {
-    pub async fn lease_grant(
+    pub(crate) async fn lease_grant(
         &self,
         client: &ClientContext,
         mut request: pb::LeaseGrantRequest,
@@ -107,7 +107,7 @@ impl LeaseHandler {
         }
     }
 
-    pub async fn lease_revoke(
+    pub(crate) async fn lease_revoke(
         &self,
         client: &ClientContext,
         request: pb::LeaseRevokeRequest,
@@ -122,7 +122,7 @@ impl LeaseHandler {
     }
 
     /// Renews one lease. The header is from before the renewal (HDR-6). The TTL of an unknown lease is 0.
-    pub async fn lease_keep_alive(
+    pub(crate) async fn lease_keep_alive(
         &self,
         client: &ClientContext,
         id: i64,
@@ -134,7 +134,7 @@ impl LeaseHandler {
 
     /// The same for a client that renews at another member after an error. It gets that error early, while its lease
     /// still has time.
-    pub async fn renew_or_redirect(
+    pub(crate) async fn renew_or_redirect(
         &self,
         client: &ClientContext,
         id: i64,
@@ -226,7 +226,7 @@ impl LeaseHandler {
     }
 
     /// Renews a lease on the leader. Returns the TTL, or 0 if there is no such lease.
-    pub async fn renew_here(&self, client: &ClientContext, id: i64) -> Result<i64, RpcError> {
+    pub(crate) async fn renew_here(&self, client: &ClientContext, id: i64) -> Result<i64, RpcError> {
         loop {
             if self.cluster.leads() {
                 // This member may have lost leadership without knowing it. Then it must not promise anything (R18).
@@ -258,7 +258,7 @@ impl LeaseHandler {
         }
     }
 
-    pub async fn lease_time_to_live(
+    pub(crate) async fn lease_time_to_live(
         &self,
         client: &ClientContext,
         request: pb::LeaseTimeToLiveRequest,
@@ -295,7 +295,7 @@ impl LeaseHandler {
     }
 
     /// Returns how long a lease has left. Only the leader knows that.
-    pub async fn time_to_live_here(
+    pub(crate) async fn time_to_live_here(
         &self,
         client: &ClientContext,
         request: pb::LeaseTimeToLiveRequest,
@@ -334,7 +334,7 @@ impl LeaseHandler {
     }
 
     /// Returns all leases, if the caller may read each key of each lease (AUTH-8).
-    pub async fn leases(&self, client: &ClientContext) -> Result<pb::LeaseLeasesResponse, RpcError> {
+    pub(crate) async fn leases(&self, client: &ClientContext) -> Result<pb::LeaseLeasesResponse, RpcError> {
         self.auth.check_known(client).await?;
         let read = |()| async {
             let ids = self.leases.lessor().ids();

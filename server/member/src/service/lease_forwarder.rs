@@ -36,13 +36,13 @@ pub(crate) struct LeaseForwarder {
 }
 
 impl LeaseForwarder {
-    pub fn new(options: Arc<MemberOptions>, cluster: Arc<ClusterState>) -> LeaseForwarder {
+    pub(crate) fn new(options: Arc<MemberOptions>, cluster: Arc<ClusterState>) -> LeaseForwarder {
         LeaseForwarder { options, cluster, urgent_requests: Semaphore::new(URGENT_REQUESTS_MAX) }
     }
 
     /// Asks the leader to renew a lease, and returns the new TTL, or 0 if the leader does not know the lease. Returns
     /// `None` without an answer. Another leader may answer soon.
-    pub async fn renew_at_leader(&self, id: i64) -> Option<i64> {
+    pub(crate) async fn renew_at_leader(&self, id: i64) -> Option<i64> {
         let body = pb::LeaseKeepAliveRequest { id }.encode_to_vec();
         match self.call_urgently(RENEW, body).await? {
             None => Some(0),
@@ -52,7 +52,7 @@ impl LeaseForwarder {
 
     /// Asks the leader how long a lease has left. Returns `Some(None)` if the leader does not know the lease, and
     /// `None` without an answer.
-    pub async fn time_left_at_leader(
+    pub(crate) async fn time_left_at_leader(
         &self,
         ttl_request: pb::LeaseTimeToLiveRequest,
     ) -> Option<Option<pb::LeaseTimeToLiveResponse>> {
@@ -125,7 +125,7 @@ impl LeaseForwarder {
     }
 
     /// Returns once this member hears a leader to which it cannot send, as behind a one-way firewall.
-    pub async fn wait_until_mute(&self) {
+    pub(crate) async fn wait_until_mute(&self) {
         let election = self.options.peer_timeouts().election();
         // By then, the health of this member shows a leader that has fallen silent.
         tokio::time::sleep(election * 3 / 2).await;
@@ -147,7 +147,7 @@ impl LeaseForwarder {
     }
 
     /// Returns once another member leads. A lease must not wait for the timeout of a request to a dead leader.
-    pub async fn wait_for_other_leader(&self, old_leader: u64) {
+    pub(crate) async fn wait_for_other_leader(&self, old_leader: u64) {
         while [0, old_leader].contains(&self.cluster.raft.leader.load(Ordering::Acquire)) {
             tokio::time::sleep(RETRY).await;
         }

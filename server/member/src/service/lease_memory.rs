@@ -62,12 +62,12 @@ pub(crate) enum LeaseCheck {
 }
 
 impl LeaseMemoryGuard {
-    pub fn new(bytes_max: u64, auth: Arc<Authorizer>, reads: Arc<StoreReader>) -> LeaseMemoryGuard {
+    pub(crate) fn new(bytes_max: u64, auth: Arc<Authorizer>, reads: Arc<StoreReader>) -> LeaseMemoryGuard {
         LeaseMemoryGuard { bytes_max, auth, reads, samples: Mutex::default() }
     }
 
     /// Counts a put, and returns the check that it needs. Nearly all need none.
-    pub fn sample(&self, put: &PutRequest) -> Option<LeaseCheck> {
+    pub(crate) fn sample(&self, put: &PutRequest) -> Option<LeaseCheck> {
         if put.lease == 0 {
             return None;
         }
@@ -86,7 +86,7 @@ impl LeaseMemoryGuard {
     }
 
     /// Does the same for the puts of both branches.
-    pub fn sample_txn<'t>(&self, txn: &'t TxnRequest) -> Vec<(&'t PutRequest, LeaseCheck)> {
+    pub(crate) fn sample_txn<'t>(&self, txn: &'t TxnRequest) -> Vec<(&'t PutRequest, LeaseCheck)> {
         let mut checks = Vec::new();
         for operation in txn.success.iter().chain(&txn.failure) {
             match &operation.request {
@@ -98,7 +98,7 @@ impl LeaseMemoryGuard {
         checks
     }
 
-    pub async fn check(
+    pub(crate) async fn check(
         &self,
         client: &ClientContext,
         put: &PutRequest,

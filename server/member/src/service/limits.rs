@@ -36,7 +36,7 @@ pub(crate) struct LimitHandler {
 
 impl LimitHandler {
     /// Sets or removes a limit. Returns once a new limit of a prefix has counted its keys.
-    pub async fn change_limit(
+    pub(crate) async fn change_limit(
         &self,
         client: &ClientContext,
         request: ChangeRequest,
@@ -59,18 +59,18 @@ impl LimitHandler {
     }
 
     /// Lists the limits. The usage of prefixes includes every write that was answered before.
-    pub async fn list_limits(&self) -> Result<LimitList, RpcError> {
+    pub(crate) async fn list_limits(&self) -> Result<LimitList, RpcError> {
         self.linearizer.catch_up().await?;
         Ok(LimitList::new(self.limit_statuses(), self.auth.users.enabled()))
     }
 
     /// Returns the limits as this member has applied them.
-    pub fn limit_statuses(&self) -> Vec<LimitStatus> {
+    pub(crate) fn limit_statuses(&self) -> Vec<LimitStatus> {
         self.limits.list(self.clock.now_ns())
     }
 
     /// Ends the counts whose requests were given up. A leader calls this from time to time.
-    pub async fn finish_counts(&self) {
+    pub(crate) async fn finish_counts(&self) {
         while self.limits.is_counting() {
             if let Err(error) =
                 self.propose_limit_entry(ClientId::default(), LimitEntry::Count(()), None).await

@@ -31,7 +31,7 @@ pub(crate) struct MaintenanceHandler {
 }
 
 impl MaintenanceHandler {
-    pub async fn alarm(
+    pub(crate) async fn alarm(
         &self,
         client: &ClientContext,
         request: pb::AlarmRequest,
@@ -69,12 +69,12 @@ impl MaintenanceHandler {
     }
 
     /// Returns the hash of the current revision. etcd hashes its whole file here, for its own tests.
-    pub async fn hash(&self, client: &ClientContext) -> Result<pb::HashResponse, RpcError> {
+    pub(crate) async fn hash(&self, client: &ClientContext) -> Result<pb::HashResponse, RpcError> {
         let done = self.reads.hash_store(client.id, 0, false).await?;
         Ok(pb::HashResponse { header: Some(self.cluster.header_at(done.revision)), hash: done.hash })
     }
 
-    pub async fn hash_kv(
+    pub(crate) async fn hash_kv(
         &self,
         client: &ClientContext,
         request: pb::HashKvRequest,
@@ -89,7 +89,7 @@ impl MaintenanceHandler {
     }
 
     /// Returns a hash for a peer, which may say which kind it wants.
-    pub async fn hash_for_peer(
+    pub(crate) async fn hash_for_peer(
         &self,
         client: &ClientContext,
         revision: i64,
@@ -107,7 +107,7 @@ impl MaintenanceHandler {
     }
 
     /// Removes every trace of compacted values from this member's files.
-    pub async fn erase(&self) -> Result<EraseResponse, ErasureError> {
+    pub(crate) async fn erase(&self) -> Result<EraseResponse, ErasureError> {
         // The caller may have made the compaction at another member.
         self.proposer.linearizer.catch_up().await.map_err(ErasureError::Member)?;
         let header = self.cluster.header_at(self.reads.reader.revision().unwrap_or_default());
@@ -125,7 +125,7 @@ impl MaintenanceHandler {
 
     /// Folds the changes in memory into the tree file, and gives the free space at its end back. Readers and writers
     /// continue meanwhile.
-    pub async fn defragment(&self) -> Result<(), DefragmentError> {
+    pub(crate) async fn defragment(&self) -> Result<(), DefragmentError> {
         let (to, done) = oneshot::channel();
         if self.queues.checkpointer.push(CheckpointMessage::Defragment(to)).is_err() {
             return Err(DefragmentError::Stopped);

@@ -67,7 +67,7 @@ pub(crate) struct MembershipHandler {
 }
 
 impl MembershipHandler {
-    pub async fn member_list(
+    pub(crate) async fn member_list(
         &self,
         request: pb::MemberListRequest,
     ) -> Result<pb::MemberListResponse, RpcError> {
@@ -78,7 +78,7 @@ impl MembershipHandler {
         Ok(pb::MemberListResponse { header: Some(self.cluster.header_at(0)), members })
     }
 
-    pub async fn member_add(
+    pub(crate) async fn member_add(
         &self,
         client: &ClientContext,
         request: pb::MemberAddRequest,
@@ -101,7 +101,7 @@ impl MembershipHandler {
         Ok(pb::MemberAddResponse { header: Some(self.cluster.header_at(0)), member, members })
     }
 
-    pub async fn member_remove(
+    pub(crate) async fn member_remove(
         &self,
         client: &ClientContext,
         request: pb::MemberRemoveRequest,
@@ -113,7 +113,7 @@ impl MembershipHandler {
     }
 
     /// Changes the URLs of a member. Text that is no URL is accepted too (CL-6).
-    pub async fn member_update(
+    pub(crate) async fn member_update(
         &self,
         client: &ClientContext,
         request: pb::MemberUpdateRequest,
@@ -125,7 +125,7 @@ impl MembershipHandler {
     }
 
     /// Promotes a learner. The leader decides whether the learner is in sync (CL-7).
-    pub async fn member_promote(
+    pub(crate) async fn member_promote(
         &self,
         client: &ClientContext,
         request: pb::MemberPromoteRequest,
@@ -158,7 +158,7 @@ impl MembershipHandler {
     }
 
     /// Promotes a learner on the leader (CL-8).
-    pub async fn promote_here(
+    pub(crate) async fn promote_here(
         &self,
         client: &ClientContext,
         id: MemberId,
@@ -254,7 +254,7 @@ impl MembershipHandler {
     }
 
     /// Returns how much of the Raft log each member is known to have. The list is empty if this member does not lead.
-    pub async fn progress(&self) -> Result<Vec<(u64, u64)>, RpcError> {
+    pub(crate) async fn progress(&self) -> Result<Vec<(u64, u64)>, RpcError> {
         let (to, response) = oneshot::channel();
         if self.queues.replica.push(ReplicaMessage::GetProgress(to)).is_err() {
             return Err(RETRY_ELSEWHERE);
@@ -344,7 +344,7 @@ impl MembershipHandler {
     ///
     /// # Errors
     /// If this member does not lead, if the other member cannot, or if it takes too long.
-    pub async fn move_leader(&self, to: MemberId) -> Result<(), RpcError> {
+    pub(crate) async fn move_leader(&self, to: MemberId) -> Result<(), RpcError> {
         if !self.cluster.leads() {
             return Err(errors::NOT_LEADER);
         }
@@ -370,7 +370,7 @@ impl MembershipHandler {
     }
 
     /// Hands leadership to the best connected voter (SD-6). If it does not, returns the reason as a sentence.
-    pub async fn hand_over(&self) -> Result<(), &'static str> {
+    pub(crate) async fn hand_over(&self) -> Result<(), &'static str> {
         if !self.cluster.leads() {
             return Err("skipped leadership transfer; local server is not leader");
         }
@@ -386,7 +386,7 @@ impl MembershipHandler {
 
     /// Returns the one of these voters that should lead after this member: the highest priority wins, and then the
     /// oldest connection. A voter that is unhealthy or lags far behind comes last, because writes would wait for it.
-    pub async fn successor(&self, voters: &[u64]) -> Option<MemberId> {
+    pub(crate) async fn successor(&self, voters: &[u64]) -> Option<MemberId> {
         let peers = &self.cluster.peers;
         let committed = self.cluster.raft.committed.load(Ordering::Acquire);
         // Without the progress, all voters count as lagging.
@@ -403,7 +403,7 @@ impl MembershipHandler {
     }
 
     /// Returns whether the cluster has this member's present name and client URLs.
-    pub fn is_published(&self) -> bool {
+    pub(crate) fn is_published(&self) -> bool {
         let options = &self.options;
         let cluster = self.cluster.view();
         let known = cluster.members.get(self.cluster.member_id.0).and_then(|m| m.member_attributes.as_ref());
@@ -411,7 +411,7 @@ impl MembershipHandler {
     }
 
     /// Publishes the member's name and client URLs through the Raft log (CL-13).
-    pub async fn publish(&self) -> Result<(), RpcError> {
+    pub(crate) async fn publish(&self) -> Result<(), RpcError> {
         let options = &self.options;
         let attributes = membershippb::Attributes {
             name: options.name.clone(),

@@ -16,7 +16,7 @@ use prost::Message as _;
 
 impl KvHandler {
     /// Applies a step if the request has one. Returns where the cluster stands.
-    pub async fn mirror(
+    pub(crate) async fn mirror(
         &self,
         client: &ClientContext,
         request: StepRequest,

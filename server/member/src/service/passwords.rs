@@ -64,7 +64,7 @@ impl PasswordHasher {
     ///
     /// # Errors
     /// If the system has no random bytes.
-    pub fn new(cost: u32) -> Result<PasswordHasher, getrandom::Error> {
+    pub(crate) fn new(cost: u32) -> Result<PasswordHasher, getrandom::Error> {
         let mut key = [0; 32];
         getrandom::fill(&mut key)?;
         // Half of the cores, so that requests continue during a flood of logins.
@@ -81,7 +81,7 @@ impl PasswordHasher {
     }
 
     /// Hashes a new password in the form of Go's bcrypt.
-    pub async fn hash(&self, password: Zeroizing<String>) -> Result<String, RpcError> {
+    pub(crate) async fn hash(&self, password: Zeroizing<String>) -> Result<String, RpcError> {
         let cost = self.cost;
         self.run_bcrypt(move || hash(&password, cost)).await?.ok_or(errors::STOPPED)
     }
@@ -90,7 +90,12 @@ impl PasswordHasher {
     ///
     /// # Errors
     /// If authentication is off, if name or password is wrong, or if the user has no password.
-    pub async fn check(&self, auth: &Auth, name: &str, password: Zeroizing<String>) -> Result<(), RpcError> {
+    pub(crate) async fn check(
+        &self,
+        auth: &Auth,
+        name: &str,
+        password: Zeroizing<String>,
+    ) -> Result<(), RpcError> {
         match auth.password_hash(name) {
             Err(errors::NO_PASSWORD_USER) => {
                 let wrong = self.compare(auth, name, None, password).await;

@@ -36,7 +36,7 @@ pub(crate) struct QuotaEnforcer {
 impl QuotaEnforcer {
     /// Refuses a write that would exceed the quota, and raises the alarm if the store is full (ALARM-1, ALARM-2).
     /// etcd checks again at apply, and may then do a write that it refuses (ALARM-3). This member does not.
-    pub async fn check_quota(&self, client: &ClientContext, cost: u64) -> Result<(), RpcError> {
+    pub(crate) async fn check_quota(&self, client: &ClientContext, cost: u64) -> Result<(), RpcError> {
         if cost == 0 {
             return Ok(());
         }

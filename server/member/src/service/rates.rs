@@ -88,7 +88,7 @@ impl LimitHandler {
     ///
     /// # Errors
     /// If the wait would be too long, or would pass the deadline.
-    pub async fn wait_for_rate(
+    pub(crate) async fn wait_for_rate(
         self: &Arc<Self>,
         client: &ClientContext,
         rpc: Rpc,

@@ -112,12 +112,12 @@ pub(crate) struct StoreReader {
 
 impl StoreReader {
     /// Returns the full header for an answer that is given now (HDR-3).
-    pub fn header(&self) -> pb::ResponseHeader {
+    pub(crate) fn header(&self) -> pb::ResponseHeader {
         self.cluster.header_at(self.reader.revision().unwrap_or_default())
     }
 
     /// Reads the next pairs of a response into one buffer: at least one, if there are any.
-    pub async fn next_part(
+    pub(crate) async fn next_part(
         &self,
         client: ClientId,
         mut parts: RangeParts,
@@ -129,7 +129,7 @@ impl StoreReader {
         Box::pin(self.read(client, long, read)).await
     }
 
-    pub async fn read_range(
+    pub(crate) async fn read_range(
         &self,
         client: ClientId,
         op: RangeOp,
@@ -152,7 +152,7 @@ impl StoreReader {
     }
 
     /// Reads no more than `first_bytes_max` bytes of the ranges of a transaction that is done.
-    pub async fn read_txn_ranges(
+    pub(crate) async fn read_txn_ranges(
         &self,
         client: ClientId,
         done: TxnDone,
@@ -175,7 +175,7 @@ impl StoreReader {
 
     /// Reads from a view. A short read runs on the spot. If it needs the disk it fails there and runs again on
     /// another thread, so a failure must leave `read` as it was.
-    pub async fn read_repeatable<T: Send + 'static>(
+    pub(crate) async fn read_repeatable<T: Send + 'static>(
         &self,
         client: ClientId,
         cost: ReadCost,
@@ -193,7 +193,7 @@ impl StoreReader {
     }
 
     /// Reads from a view, outside the runtime's own threads.
-    pub fn read<T: Send + 'static>(
+    pub(crate) fn read<T: Send + 'static>(
         &self,
         client: ClientId,
         long: bool,
@@ -204,7 +204,7 @@ impl StoreReader {
 
     /// Reads from a view outside the runtime's own threads, where `cost` decides how. A long read ends soon after its
     /// caller has gone.
-    pub async fn read_with_cost<T: Send + 'static>(
+    pub(crate) async fn read_with_cost<T: Send + 'static>(
         &self,
         client: ClientId,
         cost: ReadCost,
@@ -232,7 +232,7 @@ impl StoreReader {
 
     /// Returns the hash at a revision, where 0 is the current one. One hash is made at a time, and callers with the
     /// same question share it. A hash that a compaction left is returned at once, unless `anew` is set.
-    pub async fn hash_store(
+    pub(crate) async fn hash_store(
         self: &Arc<Self>,
         client: ClientId,
         revision: i64,
@@ -256,7 +256,7 @@ impl StoreReader {
     }
 
     /// Returns the refusal for a snapshot or a base that could not be made, and reports corruption that is the cause.
-    pub fn backup_error(&self, error: SaveError) -> RpcError {
+    pub(crate) fn backup_error(&self, error: SaveError) -> RpcError {
         match error {
             SaveError::Store(OpError::Engine(damage)) | SaveError::State(FatalError::Engine(damage))
                 if repair::is_of_store(&damage) =>
@@ -268,7 +268,7 @@ impl StoreReader {
     }
 
     /// Returns the refusal for a failed read. Corrupt data are never served: the read fails, and a repair begins.
-    pub fn rpc_error(&self, error: OpError) -> RpcError {
+    pub(crate) fn rpc_error(&self, error: OpError) -> RpcError {
         match convert::rpc_error(error) {
             Ok(error) => error,
             Err(damage) if repair::is_of_store(&damage) => {

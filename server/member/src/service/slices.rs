@@ -32,7 +32,7 @@ pub(crate) struct SliceHasher {
 }
 
 impl SliceHasher {
-    pub fn new(reads: Arc<StoreReader>) -> SliceHasher {
+    pub(crate) fn new(reads: Arc<StoreReader>) -> SliceHasher {
         SliceHasher {
             observer: reads.observer.clone(),
             cluster: reads.cluster.clone(),
@@ -44,7 +44,7 @@ impl SliceHasher {
         }
     }
 
-    pub fn status(&self) -> ComparisonStatus {
+    pub(crate) fn status(&self) -> ComparisonStatus {
         ComparisonStatus {
             applied_index: self.cluster.raft.applied_index.load(Ordering::Acquire),
             revision: self.reads.reader.revision().unwrap_or_default(),
@@ -54,16 +54,16 @@ impl SliceHasher {
     }
 
     /// Notes that a leader has begun to compare this member.
-    pub fn note_compared(&self) {
+    pub(crate) fn note_compared(&self) {
         self.is_newcomer.store(false, Ordering::Relaxed);
     }
 
-    pub fn progress(&self) -> ComparisonProgress {
+    pub(crate) fn progress(&self) -> ComparisonProgress {
         *self.progress.lock()
     }
 
     /// Changes the progress, as the leader.
-    pub fn update(&self, change: impl FnOnce(&mut ComparisonProgress)) {
+    pub(crate) fn update(&self, change: impl FnOnce(&mut ComparisonProgress)) {
         let mut progress = self.progress();
         change(&mut progress);
         progress.changes = progress.changes.saturating_add(1);
@@ -71,7 +71,7 @@ impl SliceHasher {
     }
 
     /// Takes over a progress, unless this member knows a newer one.
-    pub fn adopt(&self, other: ComparisonProgress) {
+    pub(crate) fn adopt(&self, other: ComparisonProgress) {
         let mut progress = self.progress.lock();
         if other.changes >= progress.changes {
             *progress = other;
@@ -80,7 +80,7 @@ impl SliceHasher {
     }
 
     /// Hashes a slice, or as much of it as `cost_max` allows. It takes turns with the long reads of clients.
-    pub async fn hash(&self, slice: RevisionSlice, cost_max: u64) -> Result<SliceHash, SliceError> {
+    pub(crate) async fn hash(&self, slice: RevisionSlice, cost_max: u64) -> Result<SliceHash, SliceError> {
         let permit = self.permit.clone().acquire_owned().await.expect("it is never closed");
         let read = move |reader: &Reader| {
             // The permit lasts as long as the read, even if the caller has gone.

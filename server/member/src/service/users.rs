@@ -49,7 +49,7 @@ pub(crate) struct AuthHandler {
 /// Defines the methods that propose their request as it came: name, request, command and response.
 macro_rules! plain_changes {
     ($($name:ident: $request:ident => $command:ident => $response:ident;)*) => {$(
-        pub async fn $name(&self, client: &ClientContext, request: pb::$request) -> Result<pb::$response, RpcError> {
+        pub(crate) async fn $name(&self, client: &ClientContext, request: pb::$request) -> Result<pb::$response, RpcError> {
             Ok(pb::$response { header: self.change_auth(client, AuthCommand::$command(request)).await? })
         }
     )*};
@@ -69,7 +69,10 @@ impl AuthHandler {
             => RoleRevokePermission => AuthRoleRevokePermissionResponse;
     }
 
-    pub async fn auth_status(&self, client: &ClientContext) -> Result<pb::AuthStatusResponse, RpcError> {
+    pub(crate) async fn auth_status(
+        &self,
+        client: &ClientContext,
+    ) -> Result<pb::AuthStatusResponse, RpcError> {
         self.auth.identity(client).await?;
         self.linearizer.catch_up().await?;
         let auth = self.auth.users.auth();
@@ -82,7 +85,7 @@ impl AuthHandler {
 
     /// Logs a user in (AU-24). A wrong name is refused after the same time as a wrong password: the time of one
     /// comparison.
-    pub async fn authenticate(
+    pub(crate) async fn authenticate(
         &self,
         client: &ClientContext,
         name: String,
@@ -143,7 +146,7 @@ impl AuthHandler {
     }
 
     /// Adds a user. Replaces the password by its hash before anything is proposed (AU-6).
-    pub async fn user_add(
+    pub(crate) async fn user_add(
         &self,
         client: &ClientContext,
         mut request: pb::AuthUserAddRequest,
@@ -157,7 +160,7 @@ impl AuthHandler {
     }
 
     /// Changes a password (AU-7). If the request has no clear password, its hash is used as it came.
-    pub async fn user_change_password(
+    pub(crate) async fn user_change_password(
         &self,
         client: &ClientContext,
         mut request: pb::AuthUserChangePasswordRequest,
@@ -190,7 +193,7 @@ impl AuthHandler {
         Ok((Some(self.reads.header()), value))
     }
 
-    pub async fn user_get(
+    pub(crate) async fn user_get(
         &self,
         client: &ClientContext,
         request: pb::AuthUserGetRequest,
@@ -199,12 +202,15 @@ impl AuthHandler {
         Ok(pb::AuthUserGetResponse { header, roles })
     }
 
-    pub async fn user_list(&self, client: &ClientContext) -> Result<pb::AuthUserListResponse, RpcError> {
+    pub(crate) async fn user_list(
+        &self,
+        client: &ClientContext,
+    ) -> Result<pb::AuthUserListResponse, RpcError> {
         let (header, users) = self.read_auth(client, Auth::user_list).await?;
         Ok(pb::AuthUserListResponse { header, users })
     }
 
-    pub async fn role_get(
+    pub(crate) async fn role_get(
         &self,
         client: &ClientContext,
         request: pb::AuthRoleGetRequest,
@@ -213,7 +219,10 @@ impl AuthHandler {
         Ok(pb::AuthRoleGetResponse { header, perm })
     }
 
-    pub async fn role_list(&self, client: &ClientContext) -> Result<pb::AuthRoleListResponse, RpcError> {
+    pub(crate) async fn role_list(
+        &self,
+        client: &ClientContext,
+    ) -> Result<pb::AuthRoleListResponse, RpcError> {
         let (header, roles) = self.read_auth(client, Auth::role_list).await?;
         Ok(pb::AuthRoleListResponse { header, roles })
     }

@@ -50,7 +50,7 @@ impl VersionHandler {
     ///
     /// # Errors
     /// If the version is invalid, if it is not the one below the cluster's, or if a downgrade is under way.
-    pub async fn downgrade(
+    pub(crate) async fn downgrade(
         &self,
         client: &ClientContext,
         request: pb::DowngradeRequest,
@@ -101,7 +101,7 @@ impl VersionHandler {
     }
 
     /// Looks after versions, and after unfinished counts of limits, until the caller drops this future.
-    pub async fn watch_versions(&self) {
+    pub(crate) async fn watch_versions(&self) {
         tokio::join!(self.keep_version(), self.end_downgrades());
     }
 
@@ -158,7 +158,7 @@ impl VersionHandler {
     }
 
     /// Proposes a new version for the cluster, if it needs one.
-    pub async fn decide_version(&self) {
+    pub(crate) async fn decide_version(&self) {
         let cluster = self.cluster.view();
         let versions = self.versions_of_all().await;
         let least = versions.iter().copied().min().flatten();

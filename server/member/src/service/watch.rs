@@ -190,7 +190,7 @@ impl WatchStream {
     }
 
     /// Returns why [`WatchStream::next`] has returned `None`.
-    pub fn end_reason(&self) -> RpcError {
+    pub(crate) fn end_reason(&self) -> RpcError {
         self.failure.get().copied().unwrap_or(errors::STOPPED)
     }
 

@@ -40,7 +40,7 @@ pub(crate) struct WriteMemoryGuard {
 }
 
 impl WriteMemoryGuard {
-    pub async fn check_delete(
+    pub(crate) async fn check_delete(
         &self,
         client: &ClientContext,
         request: &DeleteRangeRequest,
@@ -48,7 +48,11 @@ impl WriteMemoryGuard {
         self.check(client, std::slice::from_ref(request)).await
     }
 
-    pub async fn check_txn(&self, client: &ClientContext, request: &TxnRequest) -> Result<(), RpcError> {
+    pub(crate) async fn check_txn(
+        &self,
+        client: &ClientContext,
+        request: &TxnRequest,
+    ) -> Result<(), RpcError> {
         let mut changed = Vec::new();
         add_changed_keys(request, &mut changed);
         self.check(client, &changed).await

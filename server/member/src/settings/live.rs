@@ -28,7 +28,7 @@ pub(crate) struct LiveSettings {
 }
 
 impl LiveSettings {
-    pub fn new(options: Arc<MemberOptions>) -> LiveSettings {
+    pub(crate) fn new(options: Arc<MemberOptions>) -> LiveSettings {
         let values = SettingValues::resolve(&options, &Registry::default());
         LiveSettings {
             quota_bytes: AtomicI64::new(values.quota_bytes),
@@ -39,7 +39,7 @@ impl LiveSettings {
     }
 
     /// Puts the settings of `registry` into effect.
-    pub fn follow(&self, registry: &Registry) {
+    pub(crate) fn follow(&self, registry: &Registry) {
         let new = Arc::new(SettingValues::resolve(&self.options, registry));
         self.quota_bytes.store(new.quota_bytes, Relaxed);
         self.request_bytes_max.store(new.request_bytes_max, Relaxed);
@@ -58,24 +58,24 @@ impl LiveSettings {
     }
 
     /// Returns all values. This takes a lock.
-    pub fn current(&self) -> Arc<SettingValues> {
+    pub(crate) fn current(&self) -> Arc<SettingValues> {
         self.current.lock().clone()
     }
 
     /// Returns the quota in bytes, or `None` if there is none (QU-1).
-    pub fn quota(&self) -> Option<u64> {
+    pub(crate) fn quota(&self) -> Option<u64> {
         u64::try_from(self.quota_bytes.load(Relaxed)).ok()
     }
 
-    pub fn request_bytes_max(&self) -> usize {
+    pub(crate) fn request_bytes_max(&self) -> usize {
         self.request_bytes_max.load(Relaxed)
     }
 
-    pub fn fragment_bytes(&self) -> usize {
+    pub(crate) fn fragment_bytes(&self) -> usize {
         self.request_bytes_max() + FRAGMENT_OVERHEAD_BYTES
     }
 
-    pub fn compaction(&self) -> AutoCompaction {
+    pub(crate) fn compaction(&self) -> AutoCompaction {
         self.current.lock().compaction
     }
 }

@@ -47,7 +47,7 @@ pub(crate) struct ClusterState {
 }
 
 impl ClusterState {
-    pub fn new(
+    pub(crate) fn new(
         member_id: MemberId,
         cluster_id: ClusterId,
         raft: Arc<RaftStatus>,
@@ -70,16 +70,16 @@ impl ClusterState {
         }
     }
 
-    pub fn registry(&self) -> Arc<Registry> {
+    pub(crate) fn registry(&self) -> Arc<Registry> {
         self.registry.borrow().clone()
     }
 
-    pub fn watch_registry(&self) -> watch::Receiver<Arc<Registry>> {
+    pub(crate) fn watch_registry(&self) -> watch::Receiver<Arc<Registry>> {
         self.registry.subscribe()
     }
 
     /// Publishes the registry as of the entry `index`.
-    pub fn publish_registry(&self, registry: Arc<Registry>, index: u64) {
+    pub(crate) fn publish_registry(&self, registry: Arc<Registry>, index: u64) {
         self.settings.follow(&registry);
         self.revocations.store(revocations_digest(&registry), Ordering::Release);
         self.registry_index.store(index, Ordering::Release);
@@ -88,7 +88,7 @@ impl ClusterState {
 
     /// Returns whether no member would skip a change of the registry. Once the cluster has one, a member that is down
     /// holds nothing up: it has said so before, or has joined since.
-    pub fn may_change_registry(&self) -> bool {
+    pub(crate) fn may_change_registry(&self) -> bool {
         let is_in_use = self.registry().version > 0;
         let knows = |id: u64| id == self.member_id.0 || self.peers.knows_registry(id).unwrap_or(is_in_use);
         self.view().members.iter().all(|member| knows(member.id))
@@ -96,7 +96,7 @@ impl ClusterState {
 
     /// Returns whether no member would skip the entries that abort a CA rotation. Once an abort has begun, a member that
     /// is down holds no entry up. If it has joined since with an older version, it never returns, so the abort waits.
-    pub fn may_abort_rotation(&self) -> bool {
+    pub(crate) fn may_abort_rotation(&self) -> bool {
         let registry = self.registry();
         let next = registry.authority.as_ref().and_then(|authority| authority.next.as_ref());
         let has_begun = next.is_some_and(|next| next.is_aborting);
@@ -106,17 +106,17 @@ impl ClusterState {
     }
 
     /// Returns the cluster as it is applied here.
-    pub fn view(&self) -> Arc<ClusterView> {
+    pub(crate) fn view(&self) -> Arc<ClusterView> {
         self.view.lock().clone()
     }
 
     /// Publishes a new view, and returns the one before it.
-    pub fn replace_view(&self, view: ClusterView) -> Arc<ClusterView> {
+    pub(crate) fn replace_view(&self, view: ClusterView) -> Arc<ClusterView> {
         let view = Arc::new(view);
         mem::replace(&mut *self.view.lock(), view)
     }
 
-    pub fn header_at(&self, revision: i64) -> pb::ResponseHeader {
+    pub(crate) fn header_at(&self, revision: i64) -> pb::ResponseHeader {
         pb::ResponseHeader {
             cluster_id: self.cluster_id.0,
             member_id: self.member_id.0,
@@ -126,34 +126,34 @@ impl ClusterState {
         }
     }
 
-    pub fn leads(&self) -> bool {
+    pub(crate) fn leads(&self) -> bool {
         self.raft.leads.load(Ordering::Acquire)
     }
 
     /// Returns whether there are other members. One of them may lead.
-    pub fn has_peers(&self) -> bool {
+    pub(crate) fn has_peers(&self) -> bool {
         self.peers.counts().0 > 0
     }
 
     /// Returns the names that a plain request to another member carries.
-    pub fn identity_for(&self, to: MemberId) -> PeerIdentity {
+    pub(crate) fn identity_for(&self, to: MemberId) -> PeerIdentity {
         PeerIdentity { cluster: self.cluster_id, from: self.member_id, to }
     }
 
     /// Returns whether the other voters that are connected are a majority without this member. Then it may leave them
     /// for a while.
-    pub fn has_quorum_without_self(&self) -> bool {
+    pub(crate) fn has_quorum_without_self(&self) -> bool {
         let voters = self.view().members.voters_and_learners().0;
         let others = voters.iter().filter(|id| **id != self.member_id.0);
         others.filter(|id| self.peers.connected_since(**id).is_some()).count() > voters.len() / 2
     }
 
     /// Returns whether the alarm CORRUPT names this member.
-    pub fn has_corrupt_alarm(&self) -> bool {
+    pub(crate) fn has_corrupt_alarm(&self) -> bool {
         self.view().alarms.is_on(self.member_id.0, pb::AlarmType::Corrupt)
     }
 
-    pub fn node_status(&self, member_id: MemberId) -> NodeStatus {
+    pub(crate) fn node_status(&self, member_id: MemberId) -> NodeStatus {
         let cluster = self.view();
         if cluster.members.get(member_id.0).is_some() {
             NodeStatus::Member

@@ -17,12 +17,12 @@ impl RefUnwindSafe for CompactionClients {}
 
 impl CompactionClients {
     /// Remembers which client requests a compaction, until the guard is dropped.
-    pub fn track(&self, revision: i64, address: &Arc<str>) -> CompactionGuard<'_> {
+    pub(crate) fn track(&self, revision: i64, address: &Arc<str>) -> CompactionGuard<'_> {
         self.by_revision().insert(revision, address.clone());
         CompactionGuard { clients: self, revision }
     }
 
-    pub fn address_of(&self, revision: i64) -> Option<Arc<str>> {
+    pub(crate) fn address_of(&self, revision: i64) -> Option<Arc<str>> {
         self.by_revision().get(&revision).cloned()
     }
 

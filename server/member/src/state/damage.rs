@@ -16,16 +16,16 @@ pub(crate) struct StoreDamage {
 }
 
 impl StoreDamage {
-    pub fn report(&self, error: Error) {
+    pub(crate) fn report(&self, error: Error) {
         self.newest.send_replace(Some(error));
     }
 
-    pub fn is_known(&self) -> bool {
+    pub(crate) fn is_known(&self) -> bool {
         self.newest.borrow().is_some()
     }
 
     /// Returns a receiver that sees a change for each report.
-    pub fn reports(&self) -> watch::Receiver<Option<Error>> {
+    pub(crate) fn reports(&self) -> watch::Receiver<Option<Error>> {
         self.newest.subscribe()
     }
 }

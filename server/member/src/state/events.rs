@@ -41,14 +41,14 @@ fn missing(cluster: &ClusterView, own: u64, connected: impl Fn(u64) -> bool) -> 
 
 impl SharedState {
     /// Returns the name that a member has published. Before that, returns its name in `--initial-cluster`.
-    pub fn name_of(&self, member: &Record) -> String {
+    pub(crate) fn name_of(&self, member: &Record) -> String {
         let own = member.member_attributes.as_ref().map(|attributes| &attributes.name);
         let configured = || urls_of(member).iter().find_map(|url| self.options.names.get(url));
         own.filter(|name| !name.is_empty()).or_else(configured).cloned().unwrap_or_default()
     }
 
     /// Returns the name of a member, or its id if it has none.
-    pub fn label_of(&self, id: u64) -> String {
+    pub(crate) fn label_of(&self, id: u64) -> String {
         let name = self.name_of_id(&self.cluster.view(), id);
         if name.is_empty() { MemberId(id).to_string() } else { name }
     }
@@ -64,11 +64,11 @@ impl SharedState {
     }
 
     /// Returns after how many milliseconds without a leader a log line reports it.
-    pub fn leaderless_timeout_ms(&self) -> u64 {
+    pub(crate) fn leaderless_timeout_ms(&self) -> u64 {
         (LEADERLESS_ELECTIONS * self.options.election_ms).clamp(1, LEADERLESS_MAX.as_millis() as u64)
     }
 
-    pub fn log_leader_event(&self, event: LeaderEvent) {
+    pub(crate) fn log_leader_event(&self, event: LeaderEvent) {
         let own = self.member_id;
         let (text, leader, term) = match event {
             LeaderEvent::Lost { leader, term } => {
@@ -107,7 +107,7 @@ impl SharedState {
     }
 
     /// Reports that there has been no leader for this time.
-    pub fn log_leaderless(&self, waited_ms: u64) {
+    pub(crate) fn log_leaderless(&self, waited_ms: u64) {
         let cluster = self.cluster.view();
         let hung = self.disk.log_write.hung().borrow().as_ref().map(ToString::to_string);
         let waits_for = if let Some(hung) = hung {
@@ -129,7 +129,7 @@ impl SharedState {
         );
     }
 
-    pub fn log_alarm(&self, change: &AlarmChange) {
+    pub(crate) fn log_alarm(&self, change: &AlarmChange) {
         let alarm = AlarmType::try_from(change.alarm).map(|alarm| alarm.as_str_name().to_owned());
         let text = if change.raised { "alarm raised" } else { "alarm disarmed" };
         let alarm = alarm.unwrap_or_else(|_| change.alarm.to_string());
@@ -145,7 +145,7 @@ impl SharedState {
 
     /// Returns the source of a compaction: a client, this member's auto-compaction, or the member that received the
     /// request. `auto` is the last revision that the auto-compaction asked for.
-    pub fn compaction_source(&self, compacted: &AppliedCompaction, auto: Option<i64>) -> String {
+    pub(crate) fn compaction_source(&self, compacted: &AppliedCompaction, auto: Option<i64>) -> String {
         let AppliedCompaction { revision, user, request_id } = compacted;
         let own = is_drawn_by(*request_id, self.member_id);
         let client = if own { self.compaction_clients.address_of(*revision) } else { None };
@@ -164,7 +164,7 @@ impl SharedState {
 
     /// Reports a change of the membership. `before` is the cluster before the change, which still has the name of a
     /// removed member.
-    pub fn log_member_change(&self, change: &ConfChange, before: &ClusterView) {
+    pub(crate) fn log_member_change(&self, change: &ConfChange, before: &ClusterView) {
         let message = match change.kind {
             ChangeKind::AddVoter | ChangeKind::AddLearner => "added member",
             ChangeKind::Remove => "removed member",

@@ -15,16 +15,16 @@ use std::{
 pub(crate) struct HubLock(Mutex<Hub>);
 
 impl HubLock {
-    pub fn new(hub: Hub) -> HubLock {
+    pub(crate) fn new(hub: Hub) -> HubLock {
         HubLock(Mutex::new(hub))
     }
 
-    pub fn lock(&self) -> MutexGuard<'_, Hub> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Hub> {
         self.0.lock().expect("a failure under the hub's lock ends the member")
     }
 
     /// Returns `None` after a panic under the lock. This is for destructors, which must not panic.
-    pub fn lock_if_intact(&self) -> Option<MutexGuard<'_, Hub>> {
+    pub(crate) fn lock_if_intact(&self) -> Option<MutexGuard<'_, Hub>> {
         self.0.lock().ok()
     }
 }

@@ -36,19 +36,19 @@ pub(crate) struct EventJournal {
 
 impl EventJournal {
     /// Notes that the member has applied the entries from before its start.
-    pub fn catch_up(&self) {
+    pub(crate) fn catch_up(&self) {
         self.has_caught_up.store(true, Ordering::Relaxed);
     }
 
     /// A follower that finds its leader again has seen no election.
-    pub fn record_election(&self, leader: &str, term: u64) {
+    pub(crate) fn record_election(&self, leader: &str, term: u64) {
         let term_before = self.election_term.fetch_max(term, Ordering::Relaxed);
         if term_before < term {
             self.record(EventKind::Election, &format!("{leader} became leader in term {term}"));
         }
     }
 
-    pub fn record(&self, kind: EventKind, text: &str) {
+    pub(crate) fn record(&self, kind: EventKind, text: &str) {
         if kind != EventKind::Election && !self.has_caught_up.load(Ordering::Relaxed) {
             return;
         }
@@ -62,12 +62,12 @@ impl EventJournal {
         events.push_back(ClusterEvent { time_ms, kind: kind.into(), text: escape_bytes(text.as_bytes()) });
     }
 
-    pub fn events(&self) -> Vec<ClusterEvent> {
+    pub(crate) fn events(&self) -> Vec<ClusterEvent> {
         self.events.lock().iter().cloned().collect()
     }
 
     /// Notifies the listener about leases that have expired or were revoked. `revisions` are those of the same batch.
-    pub fn report_leases(&self, leases: &[EndedLease], revisions: &[Arc<RevisionEvents>]) {
+    pub(crate) fn report_leases(&self, leases: &[EndedLease], revisions: &[Arc<RevisionEvents>]) {
         let Some(listener) = self.lease_listener.get() else { return };
         for lease in leases {
             if let Ok(at) = revisions.binary_search_by_key(&lease.revision, |revision| revision.main) {

@@ -17,7 +17,7 @@ pub(crate) struct LeaseTable {
 }
 
 impl LeaseTable {
-    pub fn lessor(&self) -> MutexGuard<'_, Lessor> {
+    pub(crate) fn lessor(&self) -> MutexGuard<'_, Lessor> {
         self.lessor.lock().expect("a failure under the lessor's lock ends the member")
     }
 }

@@ -43,7 +43,7 @@ pub(crate) struct Lifecycle {
 }
 
 impl Lifecycle {
-    pub fn new(
+    pub(crate) fn new(
         cluster: Arc<ClusterState>,
         admission: Arc<AdmissionQueue>,
         queues: Arc<ThreadQueues>,
@@ -64,17 +64,17 @@ impl Lifecycle {
         }
     }
 
-    pub fn is_ended(&self) -> bool {
+    pub(crate) fn is_ended(&self) -> bool {
         self.ended.get().is_some()
     }
 
     /// Returns whether the member ended because of a failure. Then nothing more is written.
-    pub fn has_failed(&self) -> bool {
+    pub(crate) fn has_failed(&self) -> bool {
         matches!(self.ended.get(), Some(EndReason::Failed(_) | EndReason::Damaged(_)))
     }
 
     /// Ends the member. The first reason stays.
-    pub fn end(&self, reason: EndReason) {
+    pub(crate) fn end(&self, reason: EndReason) {
         self.stopping.store(true, Ordering::Release);
         let is_first_reason = self.ended.set(reason).is_ok();
         if is_first_reason {
@@ -88,7 +88,7 @@ impl Lifecycle {
     }
 
     /// Ends the member because of a failure. No request is answered as done after it.
-    pub fn fail(&self, reason: impl Into<MemberFailure>) {
+    pub(crate) fn fail(&self, reason: impl Into<MemberFailure>) {
         let reason = reason.into();
         // A restart would meet the same damage. One sound peer can replace the store, also without a quorum.
         let replaced = reason.kind == FailureKind::StoreDamaged && self.cluster.has_peers();
@@ -96,7 +96,7 @@ impl Lifecycle {
     }
 
     /// Runs `work`, and ends the member if it panics.
-    pub fn catch_panic<T>(&self, name: &str, work: impl FnOnce() -> T) -> Option<T> {
+    pub(crate) fn catch_panic<T>(&self, name: &str, work: impl FnOnce() -> T) -> Option<T> {
         let panic = match std::panic::catch_unwind(std::panic::AssertUnwindSafe(work)) {
             Ok(result) => return Some(result),
             Err(panic) => panic,
@@ -108,7 +108,7 @@ impl Lifecycle {
     }
 
     /// Waits until the member has ended.
-    pub async fn wait_ended(&self) -> EndReason {
+    pub(crate) async fn wait_ended(&self) -> EndReason {
         loop {
             // The future is made before the check, so an end between the two still wakes it.
             let notified = self.ended_notify.notified();

@@ -63,7 +63,7 @@ pub(crate) enum ReplyTo {
 }
 
 impl ReplyTo {
-    pub fn stopwatch(&self) -> Option<&Stopwatch> {
+    pub(crate) fn stopwatch(&self) -> Option<&Stopwatch> {
         match self {
             ReplyTo::Client { stopwatch, .. } => stopwatch.as_ref(),
             ReplyTo::Compaction(_) | ReplyTo::Nobody => None,

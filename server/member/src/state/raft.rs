@@ -63,19 +63,19 @@ pub(crate) struct RaftStatus {
 }
 
 impl RaftStatus {
-    pub fn health(&self) -> Health {
+    pub(crate) fn health(&self) -> Health {
         *self.health.borrow()
     }
 
     /// Only the replica's stage calls this.
-    pub fn set_committed(&self, index: u64) {
+    pub(crate) fn set_committed(&self, index: u64) {
         let before = self.committed.load(Ordering::Relaxed);
         assert!(before <= index, "the commit index goes back: {before} to {index}");
         self.committed.store(index, Ordering::Release);
     }
 
     /// Once the threads run, only the state's stage calls this.
-    pub fn set_applied(&self, last: EntryId) {
+    pub(crate) fn set_applied(&self, last: EntryId) {
         let before = self.applied_index.load(Ordering::Relaxed);
         assert!(before <= last.index.0, "the applied index goes back: {before} to {}", last.index.0);
         self.applied_term.store(last.term.0, Ordering::Release);

@@ -26,13 +26,13 @@ pub(crate) struct RemovalLog {
 
 impl RemovalLog {
     /// Notes that the entry at `index` removed a member.
-    pub fn applied(&self, member_id: MemberId, index: LogIndex) {
+    pub(crate) fn applied(&self, member_id: MemberId, index: LogIndex) {
         self.at.lock().insert(member_id, index);
     }
 
     /// Notes that a restart would know everything up to `commit` as committed. Returns the members whose removal has
     /// become durable with that, so that the caller can inform them. Each is returned once.
-    pub fn durable(&self, LogIndex(commit): LogIndex) -> Vec<MemberId> {
+    pub(crate) fn durable(&self, LogIndex(commit): LogIndex) -> Vec<MemberId> {
         let before = self.durable_commit.swap(commit, Ordering::AcqRel);
         if before == commit {
             return Vec::new();
@@ -42,7 +42,7 @@ impl RemovalLog {
     }
 
     /// Returns whether the removal of a member would survive a crash.
-    pub fn is_durable(&self, member_id: MemberId) -> bool {
+    pub(crate) fn is_durable(&self, member_id: MemberId) -> bool {
         let at = self.at.lock().get(&member_id).copied();
         at.is_none_or(|index| index.0 <= self.durable_commit.load(Ordering::Acquire))
     }

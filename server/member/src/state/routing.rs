@@ -55,35 +55,35 @@ impl Default for Routing {
 }
 
 impl Routing {
-    pub fn set(&self, route: Route) {
+    pub(crate) fn set(&self, route: Route) {
         self.is_local.store(matches!(route, Route::Local), Relaxed);
         self.route.send_replace(route);
     }
 
     #[inline]
-    pub fn is_local(&self) -> bool {
+    pub(crate) fn is_local(&self) -> bool {
         self.is_local.load(Relaxed)
     }
 
-    pub fn forwarded_watches(&self) -> usize {
+    pub(crate) fn forwarded_watches(&self) -> usize {
         FORWARDED_WATCHES_MAX - self.watch_permits.available_permits()
     }
 
-    pub fn upstream(&self) -> Option<Arc<Upstream>> {
+    pub(crate) fn upstream(&self) -> Option<Arc<Upstream>> {
         self.route.borrow().upstream()
     }
 
-    pub async fn upstream_after_search(&self) -> Option<Arc<Upstream>> {
+    pub(crate) async fn upstream_after_search(&self) -> Option<Arc<Upstream>> {
         self.wait_for(|route| !matches!(route, Route::Searching)).await;
         self.upstream()
     }
 
-    pub fn wait_for_upstream(&self) -> impl Future<Output = ()> + use<> {
+    pub(crate) fn wait_for_upstream(&self) -> impl Future<Output = ()> + use<> {
         self.wait_for(|route| matches!(route, Route::Peer(_)))
     }
 
     /// Waits until new requests no longer go to `upstream`.
-    pub fn wait_until_left(&self, upstream: Arc<Upstream>) -> impl Future<Output = ()> + use<> {
+    pub(crate) fn wait_until_left(&self, upstream: Arc<Upstream>) -> impl Future<Output = ()> + use<> {
         self.wait_for(move |route| !matches!(route, Route::Peer(current) if Arc::ptr_eq(current, &upstream)))
     }
 

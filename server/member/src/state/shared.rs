@@ -50,28 +50,28 @@ pub(crate) struct SharedState {
 }
 
 impl SharedState {
-    pub fn now_ms(&self) -> u64 {
+    pub(crate) fn now_ms(&self) -> u64 {
         self.clock.now_ms()
     }
 
-    pub fn hub(&self) -> MutexGuard<'_, Hub> {
+    pub(crate) fn hub(&self) -> MutexGuard<'_, Hub> {
         self.hub.lock()
     }
 
     /// Returns the URLs where this member listens for its peers.
-    pub fn own_peer_urls(&self) -> Vec<String> {
+    pub(crate) fn own_peer_urls(&self) -> Vec<String> {
         let cluster = self.cluster.view();
         let record = cluster.members.get(self.member_id.0).and_then(|member| member.raft_attributes.as_ref());
         record.map_or_else(|| self.options.peer_urls.clone(), |attributes| attributes.peer_urls.clone())
     }
 
     /// Returns whether a committed entry is not applied yet.
-    pub fn is_applying(&self) -> bool {
+    pub(crate) fn is_applying(&self) -> bool {
         self.raft.committed.load(Ordering::Acquire) > self.raft.applied_index.load(Ordering::Acquire)
     }
 
     /// Ends the member, so that a received snapshot can replace its store.
-    pub fn replace_store(&self, received: StoreReplacement) {
+    pub(crate) fn replace_store(&self, received: StoreReplacement) {
         *self.disk.received_store.lock() = Some(received);
         self.life.end(EndReason::Replaced);
     }

@@ -40,7 +40,7 @@ impl TimeoutEvidence {
 
 impl ClusterState {
     /// Returns why a proposal from the time `started` is late.
-    pub fn timeout_error(&self, options: &MemberOptions, started: Instant) -> RpcError {
+    pub(crate) fn timeout_error(&self, options: &MemberOptions, started: Instant) -> RpcError {
         let own = self.member_id.0;
         let leader = self.raft.leader.load(Ordering::Acquire);
         let connected =

@@ -21,11 +21,11 @@ pub(crate) struct StorageVersion {
 
 impl StorageVersion {
     /// Returns the version that the store is ready for.
-    pub fn storage(&self) -> Option<Version> {
+    pub(crate) fn storage(&self) -> Option<Version> {
         *self.storage.lock()
     }
 
-    pub fn set_storage(&self, version: Version) {
+    pub(crate) fn set_storage(&self, version: Version) {
         *self.storage.lock() = Some(version);
     }
 }

@@ -36,7 +36,7 @@ pub(crate) struct FullDiskMonitor {
 
 impl FullDiskMonitor {
     /// Reacts whenever the disk is full, until the member has ended.
-    pub async fn monitor_disk_space(&self) {
+    pub(crate) async fn monitor_disk_space(&self) {
         let mut short = self.disk.space.shortage();
         loop {
             tokio::select! {

@@ -87,7 +87,7 @@ pub(super) struct PurgePacer {
 }
 
 impl PurgePacer {
-    pub fn new(shared: &SharedState) -> PurgePacer {
+    pub(super) fn new(shared: &SharedState) -> PurgePacer {
         let queues = shared.queues.clone();
         let wake = move || queues.checkpointer.extend([CheckpointMessage::Purge]);
         let now = Instant::now();
@@ -106,7 +106,7 @@ impl PurgePacer {
     }
 
     /// Chooses the purge's part of the time. `is_urgent` says that a caller needs the room.
-    pub fn adjust(&mut self, shared: &SharedState, is_urgent: bool) {
+    pub(super) fn adjust(&mut self, shared: &SharedState, is_urgent: bool) {
         let now = Instant::now();
         let db = &shared.disk.db;
         let applied = shared.raft.applied_index.load(Ordering::Acquire);
@@ -140,7 +140,7 @@ impl PurgePacer {
 
     /// Does a slice of the search for garbage, if there is time for it. Returns the rest before the next slice, if one
     /// is left.
-    pub fn search(&mut self, shared: &SharedState) -> Result<Option<Duration>, Error> {
+    pub(super) fn search(&mut self, shared: &SharedState) -> Result<Option<Duration>, Error> {
         if !self.has_time() {
             return Ok(None);
         }
@@ -164,7 +164,7 @@ impl PurgePacer {
     }
 
     /// Returns whether records wait for their removal, and a checkpoint should be made for them now.
-    pub fn wants_checkpoint(&self, shared: &SharedState) -> bool {
+    pub(super) fn wants_checkpoint(&self, shared: &SharedState) -> bool {
         self.sweep != SweepProgress::More
             && !self.waits_for_snapshot
             && self.account.saved(Instant::now()) >= CHECKPOINT_MIN
@@ -172,16 +172,16 @@ impl PurgePacer {
     }
 
     /// Returns whether the search still has garbage that the store does not know of.
-    pub fn is_searching(&self) -> bool {
+    pub(crate) fn is_searching(&self) -> bool {
         matches!(self.sweep, SweepProgress::More | SweepProgress::AwaitsCheckpoint)
     }
 
-    pub fn hurries(&self) -> bool {
+    pub(crate) fn hurries(&self) -> bool {
         self.account.parts == TIME_PARTS
     }
 
     /// Returns whether a checkpoint that has purged for `time` may go on with that.
-    pub fn allows(&self, time: Duration) -> bool {
+    pub(super) fn allows(&self, time: Duration) -> bool {
         time < SAVED_MAX && self.has_time() && !self.waits_for_snapshot
     }
 
@@ -190,7 +190,7 @@ impl PurgePacer {
     }
 
     /// Notes work of the purge. Returns the rest that earns its time again.
-    pub fn spend(&mut self, time: Duration) -> Duration {
+    pub(super) fn spend(&mut self, time: Duration) -> Duration {
         if self.hurries() {
             return Duration::ZERO;
         }

@@ -16,20 +16,20 @@ pub(crate) fn wall_s() -> u64 {
 pub(crate) struct MemberClock(pub Instant);
 
 impl MemberClock {
-    pub fn now_ms(&self) -> u64 {
+    pub(crate) fn now_ms(&self) -> u64 {
         self.ms_at(Instant::now())
     }
 
     /// Returns the clock's time at a moment that the caller has already read.
-    pub fn ms_at(&self, now: Instant) -> u64 {
+    pub(crate) fn ms_at(&self, now: Instant) -> u64 {
         now.saturating_duration_since(self.0).as_millis() as u64
     }
 
-    pub fn now_ns(&self) -> u64 {
+    pub(crate) fn now_ns(&self) -> u64 {
         self.0.elapsed().as_nanos() as u64
     }
 
-    pub fn instant_at(&self, ms: u64) -> Instant {
+    pub(crate) fn instant_at(&self, ms: u64) -> Instant {
         self.0 + Duration::from_millis(ms)
     }
 }

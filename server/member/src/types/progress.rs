@@ -46,7 +46,7 @@ pub(crate) struct ComparisonProgress {
 impl ComparisonProgress {
     /// Begins a period in which the members have all revisions before `end`. `has_newcomer` says that one of them has
     /// started since the last period.
-    pub fn begin_period(&mut self, end: Revision, has_newcomer: bool) {
+    pub(crate) fn begin_period(&mut self, end: Revision, has_newcomer: bool) {
         self.periods = self.periods.saturating_add(1);
         self.recent = if self.recent == Revision::default() { end } else { self.recent.min(end) };
         if has_newcomer {
@@ -55,19 +55,19 @@ impl ComparisonProgress {
         }
     }
 
-    pub fn is_hurried(&self) -> bool {
+    pub(crate) fn is_hurried(&self) -> bool {
         self.position < self.hurry_until
     }
 
     /// Returns where the next slice of a round begins, or `None` if no round is due.
-    pub fn next_in_round(&self) -> Option<Revision> {
+    pub(crate) fn next_in_round(&self) -> Option<Revision> {
         let next = self.position.next;
         let is_due = next != Revision::default() || self.is_hurried() || self.periods >= PERIODS_A_ROUND;
         is_due.then_some(next)
     }
 
     /// Notes that the round has reached `next`. `by_all` says that every member took part in the last slice.
-    pub fn advance(&mut self, next: Revision, percent: u8, by_all: bool) {
+    pub(crate) fn advance(&mut self, next: Revision, percent: u8, by_all: bool) {
         if self.position.next == Revision::default() {
             self.periods = 0;
             self.has_gaps = false;
@@ -77,7 +77,7 @@ impl ComparisonProgress {
         self.has_gaps |= !by_all;
     }
 
-    pub fn end_round(&mut self, now_s: i64) {
+    pub(crate) fn end_round(&mut self, now_s: i64) {
         let round = self.position.round.saturating_add(1);
         self.position = RoundPosition { round, next: Revision::default() };
         self.percent = 100;
@@ -88,7 +88,7 @@ impl ComparisonProgress {
 
     /// Returns the rest after a slice. Without hurry it is at least as long as the slice took, so that members with
     /// slow disks or busy processors keep most of their time for clients.
-    pub fn rest(&self, cost: u64, took: Duration, period: Duration) -> Duration {
+    pub(crate) fn rest(&self, cost: u64, took: Duration, period: Duration) -> Duration {
         let share = |of: u64| (cost as f64 / of as f64).min(1.0);
         let shortest = Duration::from_secs(1).mul_f64(share(COST_A_SECOND_MAX));
         if self.is_hurried() {

@@ -58,7 +58,7 @@ pub(super) enum KeyStatus<'r> {
 }
 
 impl CallerCertificate {
-    pub fn of(chain: &[CertificateDer<'_>]) -> Option<CallerCertificate> {
+    pub(crate) fn of(chain: &[CertificateDer<'_>]) -> Option<CallerCertificate> {
         let (_, own) = X509Certificate::from_der(chain.first()?).ok()?;
         let issuer_of = |certificate: &X509Certificate<'_>| authority_id(certificate.issuer().as_raw());
         let mut issuers = vec![issuer_of(&own)];
@@ -76,7 +76,7 @@ impl CallerCertificate {
         })
     }
 
-    pub fn issuer(&self) -> &str {
+    pub(crate) fn issuer(&self) -> &str {
         self.issuers.first().map_or("", String::as_str)
     }
 

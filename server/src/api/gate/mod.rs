@@ -82,7 +82,7 @@ enum Review {
 }
 
 impl CertificateGate {
-    pub fn new(pki: PkiDir) -> CertificateGate {
+    pub(crate) fn new(pki: PkiDir) -> CertificateGate {
         CertificateGate { pki, has_member: watch::Sender::new(false), peer_keys: PeerKeys::default() }
     }
 
@@ -93,7 +93,7 @@ impl CertificateGate {
 
 impl GatedConnection<'_> {
     /// Checks a client before its first request. That may take a round trip to the leader.
-    pub async fn admit_client(&self) {
+    pub(crate) async fn admit_client(&self) {
         let Some(member) = self.api.running() else { return };
         let is_unrecorded = || self.certificate.status(&member.registry(), false) == KeyStatus::Unrecorded;
         if !is_unrecorded() || self.is_own_root_key().await {
@@ -118,7 +118,7 @@ impl GatedConnection<'_> {
     }
 
     /// Returns when the connection must be dropped. The caller polls this before it lets the connection work.
-    pub async fn supervise(&self) {
+    pub(super) async fn supervise(&self) {
         if self.api.running().is_none() {
             wait_until_true(&mut self.gate.has_member.subscribe()).await;
         }

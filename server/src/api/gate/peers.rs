@@ -45,7 +45,7 @@ struct KeyQueries {
 
 impl PeerKeys {
     /// Returns whether a member has vouched for this key. Otherwise asks the members, for the caller's next try.
-    pub fn confirm(&self, api: &ApiState, id: &str) -> bool {
+    pub(super) fn confirm(&self, api: &ApiState, id: &str) -> bool {
         let mut queries = self.0.lock();
         if queries.confirmed.iter().any(|confirmed| confirmed == id) {
             return true;

@@ -17,7 +17,7 @@ use tracing::warn;
 use zeroize::Zeroizing;
 
 /// This many wrong passwords from one address are compared without delay.
-pub const FAILURES_BURST: u32 = 50;
+pub(crate) const FAILURES_BURST: u32 = 50;
 
 /// Returns the caller. The token is in `token`, or in `authorization` as gateways send it, and may follow `Bearer `.
 /// Without a token, the caller is the user that the connection's certificate names.

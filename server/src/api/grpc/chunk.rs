@@ -27,7 +27,7 @@ pub(super) struct ChunkMessage {
 
 impl ChunkMessage {
     /// `pairs` is the encoded field `kvs`, and `others` has all other fields.
-    pub fn new(pairs: Bytes, mut others: RangeResponse) -> ChunkMessage {
+    pub(super) fn new(pairs: Bytes, mut others: RangeResponse) -> ChunkMessage {
         let mut before = Vec::new();
         encode_key(RANGE_RESPONSE, WireType::LengthDelimited, &mut before);
         encode_varint((others.encoded_len() + pairs.len()) as u64, &mut before);

@@ -65,7 +65,7 @@ fn choose_form(account: &Account, encoding: MessageEncoding, bytes: u64) -> Resp
 }
 
 /// Returns the response to a Range.
-pub async fn range(
+pub(super) async fn range(
     call: &GrpcCall,
     request: RangeRequest,
 ) -> Result<UnaryResponse<RangeResponse>, RpcStatus> {
@@ -117,7 +117,10 @@ fn range_fields(message: &mut ReverseEncoder, header: ResponseHeader, parts: Ran
 }
 
 /// Returns the response to a Txn.
-pub async fn txn(call: &GrpcCall, request: TxnRequest) -> Result<UnaryResponse<TxnResponse>, RpcStatus> {
+pub(super) async fn txn(
+    call: &GrpcCall,
+    request: TxnRequest,
+) -> Result<UnaryResponse<TxnResponse>, RpcStatus> {
     let member = &call.member;
     let account = &call.account;
     let encoding = call.encoding;

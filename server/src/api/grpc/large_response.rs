@@ -36,7 +36,7 @@ enum MessagePart {
 /// A message that is written from its end to its beginning. So the length of each part is known before its header is
 /// written.
 #[derive(Default)]
-pub struct ReverseEncoder {
+pub(crate) struct ReverseEncoder {
     /// The last part of the message comes first.
     parts: Vec<MessagePart>,
     len: u64,
@@ -44,7 +44,7 @@ pub struct ReverseEncoder {
 
 impl ReverseEncoder {
     /// Adds encoded fields before the rest.
-    pub fn fields(&mut self, fields: Vec<u8>) {
+    pub(super) fn fields(&mut self, fields: Vec<u8>) {
         self.len += fields.len() as u64;
         if !fields.is_empty() {
             self.parts.push(MessagePart::Bytes(fields.into()));
@@ -52,14 +52,14 @@ impl ReverseEncoder {
     }
 
     /// Adds the pairs of a range before the rest, as the field `kvs`.
-    pub fn pairs(&mut self, mut range: RangeParts) {
+    pub(super) fn pairs(&mut self, mut range: RangeParts) {
         self.len += range.field_bytes();
         let first = range.take_first_part().into_field();
         self.parts.extend([MessagePart::Unread(Box::new(range)), MessagePart::Bytes(first)]);
     }
 
     /// Adds a field before the rest that is itself a message.
-    pub fn message(&mut self, field: u32, write: impl FnOnce(&mut ReverseEncoder)) {
+    pub(super) fn message(&mut self, field: u32, write: impl FnOnce(&mut ReverseEncoder)) {
         let before = self.len;
         write(self);
         let mut head = Vec::with_capacity(8);
@@ -73,7 +73,7 @@ impl ReverseEncoder {
     ///
     /// # Errors
     /// The error of grpc-go, if the message is too long.
-    pub fn finish(
+    pub(super) fn finish(
         mut self,
         member: &Member,
         account: &Account,
@@ -120,7 +120,7 @@ impl LargeResponse {
         self.len
     }
 
-    pub fn into_pieces(self) -> BoxStream<'static, Result<Piece, tonic::Status>> {
+    pub(crate) fn into_pieces(self) -> BoxStream<'static, Result<Piece, tonic::Status>> {
         stream::unfold(Some(self), |response| async {
             let mut response = response?;
             match response.next().await {

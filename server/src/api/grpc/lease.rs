@@ -32,7 +32,7 @@ static EXTRA_RENEWALS: Semaphore = Semaphore::const_new(4096);
 type RenewalResult = Result<LeaseKeepAliveResponse, RpcStatus>;
 
 /// Serves each renewal. The stream succeeds after the client's last one (LEASE-14).
-pub fn keep_alive(
+pub(super) fn keep_alive(
     call: Arc<GrpcCall>,
     load: Arc<StreamLoad>,
     messages: RequestStream<LeaseKeepAliveRequest>,

@@ -160,7 +160,7 @@ impl LoginPermit<'_> {
     }
 
     /// Waits until the password may be compared. From then on the attempt counts.
-    pub async fn wait_for_attempt(&self) {
+    pub(crate) async fn wait_for_attempt(&self) {
         if self.logins.rate == 0 {
             return;
         }
@@ -177,7 +177,7 @@ impl LoginPermit<'_> {
     }
 
     /// Takes the attempt back, because the password was right or was never compared.
-    pub fn refund(&self) {
+    pub(crate) fn refund(&self) {
         self.address.bucket.lock().give_back(1);
         self.address.refunded.notify_one();
     }

@@ -7,14 +7,12 @@
 //!           3. [`RequestStream::next`] may be dropped at any await and called again.
 //! Never     knows a service.
 
-use super::metadata::CallMetadata;
 use super::reader::MessageReader;
 use super::status::{INTERNAL, RESOURCE_EXHAUSTED, RpcStatus, UNIMPLEMENTED};
 use crate::telemetry::metrics::Metrics;
 use bytes::{Buf, BufMut, Bytes};
 use cairn_host::memory::Reservation;
 use cairn_proto::errors;
-use http::HeaderMap;
 use prost::{
     DecodeError, Message,
     encoding::{DecodeContext, WireType, skip_field},
@@ -50,17 +48,12 @@ pub(super) const NO_MESSAGE: RpcStatus =
 
 /// The compression of messages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum MessageEncoding {
+pub(crate) enum MessageEncoding {
     Identity,
     Gzip,
 }
 
 impl MessageEncoding {
-    /// Reads the client's `grpc-encoding`. Responses use the same compression, as in grpc-go.
-    pub fn of_request(headers: &HeaderMap) -> Result<MessageEncoding, RpcStatus> {
-        MessageEncoding::from_header(CallMetadata::from_headers(headers).encoding)
-    }
-
     pub(super) fn compression(self) -> Option<CompressionEncoding> {
         (self == MessageEncoding::Gzip).then_some(CompressionEncoding::Gzip)
     }
@@ -81,7 +74,7 @@ impl MessageEncoding {
 }
 
 /// Decodes requests `Q`, encodes responses `M`, and counts both.
-pub struct MeteredCodec<Q, M> {
+pub(crate) struct MeteredCodec<Q, M> {
     metrics: Arc<Metrics>,
     /// The method, as an index into `cairn_proto::methods::ALL`.
     method: usize,
@@ -89,7 +82,7 @@ pub struct MeteredCodec<Q, M> {
 }
 
 impl<Q, M> MeteredCodec<Q, M> {
-    pub fn new(metrics: Arc<Metrics>, method: usize) -> MeteredCodec<Q, M> {
+    pub(crate) fn new(metrics: Arc<Metrics>, method: usize) -> MeteredCodec<Q, M> {
         MeteredCodec { metrics, method, messages: PhantomData }
     }
 

@@ -10,7 +10,7 @@ use http::HeaderMap;
 use std::time::Duration;
 
 #[derive(Default)]
-pub struct CallMetadata<'h> {
+pub(crate) struct CallMetadata<'h> {
     pub token: Option<&'h [u8]>,
     pub authorization: Option<&'h [u8]>,
     pub client_version: Option<&'h [u8]>,
@@ -51,7 +51,7 @@ impl<'h> FromIterator<(&'h [u8], &'h [u8])> for CallMetadata<'h> {
 }
 
 impl CallMetadata<'_> {
-    pub fn from_headers(headers: &HeaderMap) -> CallMetadata<'_> {
+    pub(crate) fn from_headers(headers: &HeaderMap) -> CallMetadata<'_> {
         headers.iter().map(|(name, value)| (name.as_str().as_bytes(), value.as_bytes())).collect()
     }
 
@@ -66,13 +66,13 @@ impl CallMetadata<'_> {
         self.has_leader == Some(b"true")
     }
 
-    pub fn accepts_gzip(&self) -> bool {
+    pub(crate) fn accepts_gzip(&self) -> bool {
         self.accepted_encodings
             .is_some_and(|list| list.split(|&byte| byte == b',').any(|name| name.trim_ascii() == b"gzip"))
     }
 
     /// Parses `grpc-timeout`: at most eight digits and a unit. An empty one is absent, as in etcd under TLS.
-    pub fn timeout(&self) -> Result<Option<Duration>, RpcStatus> {
+    pub(crate) fn timeout(&self) -> Result<Option<Duration>, RpcStatus> {
         let Some((unit, digits)) = self.timeout.and_then(<[u8]>::split_last) else {
             return Ok(None);
         };

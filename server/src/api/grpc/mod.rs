@@ -214,7 +214,7 @@ fn not_post(method: &Method) -> Response<ResponseBody> {
 }
 
 /// Refuses a request that is not gRPC, on a listener that only serves gRPC.
-pub fn not_grpc<B>(request: &Request<B>) -> Response<ResponseBody> {
+pub(crate) fn not_grpc<B>(request: &Request<B>) -> Response<ResponseBody> {
     let content_type =
         request.headers().get(header::CONTENT_TYPE).map_or("", |value| value.to_str().unwrap_or("?"));
     let mut response =

@@ -72,17 +72,17 @@ pub(super) struct PendingCall<'a> {
 }
 
 impl<'a> PendingCall<'a> {
-    pub fn new(call: &'a GrpcCall, arrived: Instant, request_bytes: usize) -> PendingCall<'a> {
+    pub(super) fn new(call: &'a GrpcCall, arrived: Instant, request_bytes: usize) -> PendingCall<'a> {
         PendingCall { call: Some(call), arrived, request_bytes }
     }
 
     /// Counts nothing, because a peer has executed the call.
-    pub fn discard(mut self) {
+    pub(super) fn discard(mut self) {
         self.call = None;
     }
 
     /// `result` has the size of the response.
-    pub fn finish(mut self, time: Duration, key: &[u8], result: Result<usize, &RpcStatus>) {
+    pub(super) fn finish(mut self, time: Duration, key: &[u8], result: Result<usize, &RpcStatus>) {
         let call = self.call.take().expect("a call ends once");
         let response_bytes = result.unwrap_or(0);
         call.count_load(self.request_bytes + response_bytes, time, key);
@@ -112,7 +112,7 @@ pub(super) struct StreamLoad {
 }
 
 impl StreamLoad {
-    pub fn new(call: &GrpcCall) -> Arc<StreamLoad> {
+    pub(super) fn new(call: &GrpcCall) -> Arc<StreamLoad> {
         Arc::new(StreamLoad {
             insight: call.api.insight.clone(),
             origin: call.origin(),
@@ -121,11 +121,11 @@ impl StreamLoad {
         })
     }
 
-    pub fn set_key(&self, key: &[u8]) {
+    pub(crate) fn set_key(&self, key: &[u8]) {
         self.key.get_or_init(|| copied(key));
     }
 
-    pub fn count(&self, requests: u64, bytes: usize) {
+    pub(super) fn count(&self, requests: u64, bytes: usize) {
         let load = CallLoad { requests, bytes: bytes as u64, time: Duration::ZERO };
         let key = self.key.get();
         self.insight.load.record(load, key.map_or(&[], |key| key), || self.origin.clone());
@@ -140,20 +140,20 @@ pub(super) struct WatchAudit {
 }
 
 impl WatchAudit {
-    pub fn new(call: &GrpcCall) -> Option<WatchAudit> {
+    pub(super) fn new(call: &GrpcCall) -> Option<WatchAudit> {
         Some(WatchAudit { audit: call.audit.clone()?, pending: VecDeque::new() })
     }
 
     /// Waits until the audit log can take the line of another watcher.
-    pub async fn wait_for_capacity(&self) {
+    pub(crate) async fn wait_for_capacity(&self) {
         self.audit.wait_for_capacity().await;
     }
 
-    pub fn on_request(&mut self, create: &WatchCreateRequest) {
+    pub(super) fn on_request(&mut self, create: &WatchCreateRequest) {
         self.pending.push_back((copied(&create.key), copied(&create.range_end)));
     }
 
-    pub fn on_response(&mut self, response: &WatchResponse) {
+    pub(super) fn on_response(&mut self, response: &WatchResponse) {
         if !response.created {
             return;
         }

@@ -23,10 +23,10 @@ use std::{
 };
 
 /// A part of a large response, with its reservation.
-pub type Piece = (Bytes, Option<Arc<ResponseShare>>);
+pub(crate) type Piece = (Bytes, Option<Arc<ResponseShare>>);
 
 /// A large message with its header, made in pieces as the client reads it, and then the trailers of a success.
-pub struct PieceBody {
+pub(crate) struct PieceBody {
     pieces: BoxStream<'static, Result<Piece, tonic::Status>>,
     in_flight: InFlightBytes,
     /// `None` after the trailers are sent.
@@ -34,7 +34,7 @@ pub struct PieceBody {
 }
 
 impl PieceBody {
-    pub fn new(
+    pub(super) fn new(
         pieces: BoxStream<'static, Result<Piece, tonic::Status>>,
         recorder: CallRecorder,
     ) -> PieceBody {

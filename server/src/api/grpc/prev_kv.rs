@@ -27,17 +27,17 @@ const MEASURED_BYTES_MAX: usize = 16 << 20;
 pub(super) struct PreviousPairs(Vec<(Bytes, Bytes)>);
 
 impl PreviousPairs {
-    pub fn with_put(mut self, request: &PutRequest) -> PreviousPairs {
+    pub(super) fn with_put(mut self, request: &PutRequest) -> PreviousPairs {
         self.0.extend(request.prev_kv.then(|| (request.key.clone(), Bytes::new())));
         self
     }
 
-    pub fn with_delete(mut self, request: &DeleteRangeRequest) -> PreviousPairs {
+    pub(super) fn with_delete(mut self, request: &DeleteRangeRequest) -> PreviousPairs {
         self.0.extend(request.prev_kv.then(|| (request.key.clone(), request.range_end.clone())));
         self
     }
 
-    pub fn with_txn(self, request: &TxnRequest) -> PreviousPairs {
+    pub(crate) fn with_txn(self, request: &TxnRequest) -> PreviousPairs {
         request.success.iter().chain(&request.failure).fold(self, |pairs, operation| {
             match &operation.request {
                 Some(Request::RequestPut(put)) => pairs.with_put(put),
@@ -49,7 +49,7 @@ impl PreviousPairs {
     }
 
     /// Waits for the memory of the pairs, unless they are small.
-    pub async fn reserve(self, member: &Member, account: &Account) -> Option<ResponseShare> {
+    pub(super) async fn reserve(self, member: &Member, account: &Account) -> Option<ResponseShare> {
         if self.0.is_empty() {
             return None;
         }

@@ -57,12 +57,12 @@ impl MessageCost {
         }
     }
 
-    pub fn for_len(self, len: usize) -> usize {
+    pub(crate) fn for_len(self, len: usize) -> usize {
         self.copies * len + TXN_PART_BYTES * self.parts_max.min(len / TXN_PART_WIRE_BYTES)
     }
 
     /// Returns the cost of a message that has arrived. By its length alone, a transaction costs up to 66 times that.
-    pub fn for_message(self, message: &[u8]) -> usize {
+    pub(crate) fn for_message(self, message: &[u8]) -> usize {
         let has_few_parts =
             self.parts_max > TXN_FEW_PARTS && !txn::has_too_many_parts(message, TXN_FEW_PARTS);
         let parts_max = if has_few_parts { TXN_FEW_PARTS } else { self.parts_max };
@@ -119,12 +119,12 @@ pub(super) async fn reserve(account: &Account, cost: Option<MessageCost>, len: u
 }
 
 impl MessageReader {
-    pub fn with_pacer(self, pacer: Option<StreamPacer>) -> MessageReader {
+    pub(crate) fn with_pacer(self, pacer: Option<StreamPacer>) -> MessageReader {
         MessageReader { pacer, ..self }
     }
 
     /// Returns the next message, or `None` after the client's last one.
-    pub async fn next(&mut self) -> Result<Option<Bytes>, RpcStatus> {
+    pub(super) async fn next(&mut self) -> Result<Option<Bytes>, RpcStatus> {
         if self.frame.is_empty() {
             self.reservation = None;
         }
@@ -166,7 +166,7 @@ impl MessageReader {
 
     /// Returns the only message of a call with its reservation, once the request has ended. Some clients send the end
     /// in a frame of its own. An earlier response would have to reset the stream, and some clients then lose it.
-    pub async fn only(&mut self) -> Result<(Bytes, Option<Reservation>), RpcStatus> {
+    pub(super) async fn only(&mut self) -> Result<(Bytes, Option<Reservation>), RpcStatus> {
         let message = self.next().await?.ok_or(NO_MESSAGE)?;
         // The call is served even if its request does not end properly.
         drop(timeout(END_TIMEOUT, self.fill(HEAD_BYTES)).await);

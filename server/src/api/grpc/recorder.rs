@@ -11,7 +11,7 @@ use cairn_proto::policy::Rpc;
 use std::{sync::Arc, time::Instant};
 
 /// Counts the end of one call.
-pub struct CallRecorder {
+pub(crate) struct CallRecorder {
     metrics: Arc<Metrics>,
     /// The method, as an index into `cairn_proto::methods::ALL`.
     method: usize,
@@ -23,7 +23,7 @@ pub struct CallRecorder {
 
 impl CallRecorder {
     /// Counts the beginning of a call.
-    pub fn begin(metrics: Arc<Metrics>, method: usize) -> CallRecorder {
+    pub(crate) fn begin(metrics: Arc<Metrics>, method: usize) -> CallRecorder {
         metrics.grpc.started(method);
         CallRecorder {
             metrics,
@@ -54,7 +54,7 @@ impl CallRecorder {
     }
 
     /// Counts the end of the call with this code.
-    pub fn finish(mut self, code: u32) {
+    pub(crate) fn finish(mut self, code: u32) {
         self.count(code);
     }
 

@@ -12,7 +12,7 @@ use cairn_proto::{
 use std::{collections::HashMap, sync::LazyLock};
 
 /// An RPC with its rows of both tables.
-pub struct GrpcRoute {
+pub(super) struct GrpcRoute {
     pub rpc: Rpc,
     pub method: &'static Method,
     pub policy: &'static RpcPolicy,
@@ -25,12 +25,12 @@ static ROUTES: LazyLock<HashMap<&'static str, GrpcRoute, foldhash::fast::RandomS
     });
 
 /// Finds the route of a path.
-pub fn find(path: &str) -> Option<&'static GrpcRoute> {
+pub(super) fn find(path: &str) -> Option<&'static GrpcRoute> {
     ROUTES.get(path)
 }
 
 /// Returns true if any method belongs to the service.
-pub fn service_exists(service: &str) -> bool {
+pub(crate) fn service_exists(service: &str) -> bool {
     methods::served().any(|method| method.service() == service)
 }
 

@@ -17,7 +17,7 @@ use tracing::{Level, event};
 
 /// The parts of a request that can be logged.
 #[derive(Clone, Debug, Default)]
-pub struct RequestSummary {
+pub(super) struct RequestSummary {
     pub key: Bytes,
     pub range_end: Bytes,
     pub request_bytes: usize,
@@ -27,7 +27,7 @@ pub struct RequestSummary {
 }
 
 /// Requests that can describe themselves for the log.
-pub trait Summarize: prost::Message {
+pub(crate) trait Summarize: prost::Message {
     fn summary(&self) -> RequestSummary {
         RequestSummary::default()
     }
@@ -91,7 +91,7 @@ impl RequestSummary {
 
 /// Logs the call if it was slow, or if the log level is debug. `spent` is the time since its message was complete.
 /// `outcome` has the size of the response.
-pub fn record(
+pub(super) fn record(
     call: &GrpcCall,
     spent: StageTimes,
     summary: &RequestSummary,

@@ -54,7 +54,7 @@ impl RpcStatus {
 
     /// Removes the code and keeps the text, as lock and election do (LOCK-11). A stop stays Unavailable, and so does
     /// a timeout, after which the key may still be created.
-    pub fn without_code(self) -> RpcStatus {
+    pub(crate) fn without_code(self) -> RpcStatus {
         match self.code {
             CANCELED | DEADLINE_EXCEEDED => self,
             _ if self.is_caused_by_stop() || self.message.starts_with(errors::TIMEOUT.text) => self,

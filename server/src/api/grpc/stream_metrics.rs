@@ -18,7 +18,7 @@ struct SendTimer {
     pending: Option<(Instant, Option<WatchSent>)>,
 }
 
-pub fn measure_sends<M, S: Stream<Item = Result<M, RpcStatus>>>(
+pub(crate) fn measure_sends<M, S: Stream<Item = Result<M, RpcStatus>>>(
     metrics: Arc<Metrics>,
     api: StreamApi,
     kind: fn(&M) -> Option<WatchSent>,
@@ -41,7 +41,7 @@ pub fn measure_sends<M, S: Stream<Item = Result<M, RpcStatus>>>(
     })
 }
 
-pub fn classify_watch_response(response: &WatchResponse) -> Option<WatchSent> {
+pub(crate) fn classify_watch_response(response: &WatchResponse) -> Option<WatchSent> {
     Some(match response.events.len() {
         0 if response.created || response.canceled => WatchSent::Control,
         0 => WatchSent::Progress,
@@ -64,7 +64,7 @@ impl Drop for SendTimer {
 }
 
 /// Records how long the stream of a snapshot stays open.
-pub fn measure_snapshot<S: Stream>(metrics: Arc<Metrics>, chunks: S) -> impl Stream<Item = S::Item> {
+pub(crate) fn measure_snapshot<S: Stream>(metrics: Arc<Metrics>, chunks: S) -> impl Stream<Item = S::Item> {
     struct OpenTimer(Arc<Metrics>, Instant);
     impl Drop for OpenTimer {
         fn drop(&mut self) {

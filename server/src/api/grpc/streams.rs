@@ -130,7 +130,7 @@ impl GrpcCall {
 }
 
 /// Passes on the stream until it or `end` ends it, and then counts the call.
-pub fn bounded<M>(
+pub(super) fn bounded<M>(
     inner: impl Stream<Item = Result<M, RpcStatus>>,
     mut end: StreamEnd,
     recorder: CallRecorder,
@@ -168,7 +168,7 @@ pub fn bounded<M>(
 }
 
 /// The events that end a stream from outside.
-pub struct StreamEnd {
+pub(crate) struct StreamEnd {
     pub stopping: channel::Receiver<bool>,
     pub retirement: Option<channel::Receiver<bool>>,
     /// `None` if the stream may finish while the process stops.

@@ -131,13 +131,13 @@ pub(super) struct UnaryRequest {
 
 impl UnaryRequest {
     /// As in etcd, a message that cannot be decoded is reported before a missing permission, unless it is large.
-    pub fn decode<Q: Summarize + Default>(&mut self) -> Result<Q, RpcStatus> {
+    pub(super) fn decode<Q: Summarize + Default>(&mut self) -> Result<Q, RpcStatus> {
         self.check_fields()?;
         self.decode_counted()
     }
 
     /// Lets a tonic service decode the message and respond. Errors come in the same order as from [`Self::decode`].
-    pub async fn call_service(&mut self, call: &GrpcCall) -> Result<FramedResponse, RpcStatus> {
+    pub(crate) async fn call_service(&mut self, call: &GrpcCall) -> Result<FramedResponse, RpcStatus> {
         self.check_fields()?;
         let message = self.take_message()?;
         call.audit(|audit| audit.note_request(&message));
@@ -147,7 +147,7 @@ impl UnaryRequest {
         decoded.inspect_err(|_| self.summary = None)?.map(UnaryResponse::Whole)
     }
 
-    pub fn message(&self) -> &Bytes {
+    pub(super) fn message(&self) -> &Bytes {
         &self.message
     }
 
@@ -177,7 +177,7 @@ impl UnaryRequest {
     }
 
     /// Decodes a transaction, unless it has more parts than `--max-txn-ops` allows on all levels together.
-    pub fn decode_txn(&mut self, ops_max: usize) -> Result<TxnRequest, RpcStatus> {
+    pub(crate) fn decode_txn(&mut self, ops_max: usize) -> Result<TxnRequest, RpcStatus> {
         if txn::has_too_many_parts(&self.message, ops_max.saturating_mul(TXN_TOTAL_FACTOR)) {
             self.permission.clone()?;
             return Err(errors::TOO_MANY_OPS.into());

@@ -52,7 +52,7 @@ enum SessionEvent {
     Watchers(WatchEvent),
 }
 
-pub fn stream(
+pub(super) fn stream(
     call: &GrpcCall,
     load: Arc<StreamLoad>,
     messages: RequestStream<WatchRequest>,

@@ -27,13 +27,13 @@ pub(super) struct WatcherMemory {
 }
 
 impl WatcherMemory {
-    pub fn new(account: &Account) -> WatcherMemory {
+    pub(super) fn new(account: &Account) -> WatcherMemory {
         let reservation = account.charge(MemoryPool::Streams, 0);
         WatcherMemory { reservation, unanswered: VecDeque::new(), created: BTreeMap::new() }
     }
 
     /// Returns false if the watcher must be refused.
-    pub fn reserve(&mut self, request: &WatchCreateRequest) -> bool {
+    pub(super) fn reserve(&mut self, request: &WatchCreateRequest) -> bool {
         let cost = WATCHER_BYTES + KEY_COPIES * (request.key.len() + request.range_end.len());
         let fits = self.reservation.try_resize(self.reservation.bytes() + cost);
         if !fits {
@@ -43,12 +43,12 @@ impl WatcherMemory {
         fits
     }
 
-    pub fn has_watchers(&self) -> bool {
+    pub(crate) fn has_watchers(&self) -> bool {
         !self.created.is_empty()
     }
 
     /// Follows a response on its way to the client.
-    pub fn observe(&mut self, response: &WatchResponse) {
+    pub(super) fn observe(&mut self, response: &WatchResponse) {
         let freed = match (response.created, response.canceled) {
             (true, false) => {
                 self.unanswered.pop_front().and_then(|cost| self.created.insert(response.watch_id, cost))

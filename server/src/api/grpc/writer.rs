@@ -74,7 +74,7 @@ pub(super) struct WriterSettings {
 }
 
 impl<M: StreamMessage> MessageWriter<M> {
-    pub fn new(
+    pub(super) fn new(
         messages: BoxStream<'static, Result<M, Status>>,
         settings: WriterSettings,
     ) -> MessageWriter<M> {

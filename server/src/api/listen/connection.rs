@@ -59,13 +59,13 @@ pub(super) enum AcceptedSocket {
 }
 
 impl AcceptedSocket {
-    pub fn tcp(stream: std::net::TcpStream, remote: SocketAddr) -> AcceptedSocket {
+    pub(super) fn tcp(stream: std::net::TcpStream, remote: SocketAddr) -> AcceptedSocket {
         // A socket for both families shows an IPv4 client as `::ffff:10.0.0.1`.
         let remote = SocketAddr::new(remote.ip().to_canonical(), remote.port());
         AcceptedSocket::Tcp(stream, remote.to_string().into())
     }
 
-    pub async fn serve(
+    pub(super) async fn serve(
         self,
         api: Arc<ApiState>,
         (role, protection): (ListenerRole, ListenerSecurity),

@@ -34,7 +34,7 @@ const UNKNOWN_HOST_ERROR: &str = "the request comes from a browser, and this mem
     use the member's address, or add the name to --host-whitelist";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum HttpApi {
+pub(crate) enum HttpApi {
     Gateway,
     Plain,
     Level,
@@ -43,7 +43,7 @@ pub enum HttpApi {
 
 impl HttpApi {
     /// Returns the API that a request on a client listener is for.
-    pub fn for_request<B>(api: &ApiState, request: &Request<B>) -> Option<HttpApi> {
+    pub(crate) fn for_request<B>(api: &ApiState, request: &Request<B>) -> Option<HttpApi> {
         if request.method() == Method::OPTIONS {
             return None;
         }
@@ -62,7 +62,7 @@ impl HttpApi {
         }
     }
 
-    pub async fn serve(
+    pub(crate) async fn serve(
         self,
         api: Arc<ApiState>,
         mut remote: RemoteClient,

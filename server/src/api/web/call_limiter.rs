@@ -47,7 +47,7 @@ pub(super) struct CallPermit {
 
 impl HttpCallLimiter {
     /// Makes twice `count` permits of each kind. An address alone takes half, so it gets `count`, as in etcd.
-    pub fn new(count: usize) -> HttpCallLimiter {
+    pub(crate) fn new(count: usize) -> HttpCallLimiter {
         let pool = || {
             let state = Mutex::new(PermitCounts { free: 2 * count, addresses: HashMap::new() });
             Arc::new(PermitPool { state, released: Notify::new() })

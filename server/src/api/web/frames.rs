@@ -26,7 +26,7 @@ const READ_BYTES: usize = 4 << 10;
 const CONTROL_BYTES_MAX: u64 = 125;
 
 /// Reads the content of a client's messages as one text.
-pub struct FrameReader<R> {
+pub(super) struct FrameReader<R> {
     io: BufReader<R>,
     /// Gets the content of each ping.
     pings: mpsc::Sender<Vec<u8>>,
@@ -51,18 +51,23 @@ struct OpenMessage {
 }
 
 impl<R: AsyncRead + Unpin + Send> FrameReader<R> {
-    pub fn new(io: R, pings: mpsc::Sender<Vec<u8>>, message_bytes_max: usize, blank: &'static [u8]) -> Self {
+    pub(super) fn new(
+        io: R,
+        pings: mpsc::Sender<Vec<u8>>,
+        message_bytes_max: usize,
+        blank: &'static [u8],
+    ) -> Self {
         let io = BufReader::with_capacity(READ_BYTES, io);
         FrameReader { io, pings, message_bytes_max, blank, message: None, close_code: None }
     }
 
     /// Returns the content of the frame that closes the server's side.
-    pub fn close_code(&self) -> &[u8] {
+    pub(crate) fn close_code(&self) -> &[u8] {
         self.close_code.as_deref().unwrap_or_default()
     }
 
     /// Drops what the client sends, until it closes the connection.
-    pub async fn drain(&mut self) -> std::io::Result<u64> {
+    pub(super) async fn drain(&mut self) -> std::io::Result<u64> {
         tokio::io::copy_buf(&mut self.io, &mut tokio::io::sink()).await
     }
 
@@ -195,18 +200,18 @@ fn not_text() -> Status {
 }
 
 /// Writes whole frames, even if its caller gives up in the middle of one.
-pub struct FrameWriter<W> {
+pub(crate) struct FrameWriter<W> {
     io: W,
     header: Bytes,
     content: Bytes,
 }
 
 impl<W: AsyncWrite + Unpin> FrameWriter<W> {
-    pub fn new(io: W) -> FrameWriter<W> {
+    pub(super) fn new(io: W) -> FrameWriter<W> {
         FrameWriter { io, header: Bytes::new(), content: Bytes::new() }
     }
 
-    pub async fn send(&mut self, opcode: OpCode, content: Bytes) -> Result<(), Status> {
+    pub(super) async fn send(&mut self, opcode: OpCode, content: Bytes) -> Result<(), Status> {
         self.finish_frame().await?;
         let mut header = Vec::new();
         FrameHeader { opcode, ..FrameHeader::default() }
@@ -217,7 +222,7 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
         Ok(self.finish_frame().await?)
     }
 
-    pub async fn shutdown(&mut self) -> std::io::Result<()> {
+    pub(super) async fn shutdown(&mut self) -> std::io::Result<()> {
         self.io.shutdown().await
     }
 

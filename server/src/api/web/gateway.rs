@@ -27,7 +27,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body::Body as _;
 use tonic::{Code, Status};
 
-pub async fn serve(caller: &LocalClient, request: Request<RequestBody>) -> Response<ResponseBody> {
+pub(super) async fn serve(caller: &LocalClient, request: Request<RequestBody>) -> Response<ResponseBody> {
     let (head, body) = request.into_parts();
     let status = match routes::find(head.uri.path()) {
         Some(route) if head.method == Method::POST => return call(caller, route, body).await,
@@ -86,7 +86,7 @@ async fn begin(
     Ok(caller.stream(route.rpc(), stream::iter(first).chain(rest)).await)
 }
 
-pub fn failure(status: &Status) -> Response<ResponseBody> {
+pub(super) fn failure(status: &Status) -> Response<ResponseBody> {
     let mut response =
         text_response(http_status(status), JSON, routes::error(status.code() as u32, status.message()));
     if let (Code::Unauthenticated, Ok(text)) = (status.code(), status.message().parse()) {
@@ -95,16 +95,16 @@ pub fn failure(status: &Status) -> Response<ResponseBody> {
     response
 }
 
-pub fn http_status(status: &Status) -> StatusCode {
+pub(super) fn http_status(status: &Status) -> StatusCode {
     StatusCode::from_u16(routes::http_status(status.code() as u32)).expect("the table has valid statuses")
 }
 
-pub fn error_line(status: &Status) -> String {
+pub(super) fn error_line(status: &Status) -> String {
     routes::error_line(status.code() as u32, status.message())
 }
 
 /// A response on its way from frames to JSON.
-pub struct JsonResponses {
+pub(crate) struct JsonResponses {
     reply: LocalResponse,
     printer: JsonPrinter,
     is_stream: bool,
@@ -113,7 +113,7 @@ pub struct JsonResponses {
 }
 
 impl JsonResponses {
-    pub fn new(route: &GatewayRoute, reply: LocalResponse) -> JsonResponses {
+    pub(super) fn new(route: &GatewayRoute, reply: LocalResponse) -> JsonResponses {
         let is_stream = route.method.kind != MethodKind::Unary;
         let printer =
             if is_stream { JsonPrinter::stream(route.response) } else { JsonPrinter::unary(route.response) };
@@ -133,7 +133,7 @@ impl JsonResponses {
     }
 
     /// Returns the next message of a stream. A stream's frames always end with a whole message.
-    pub async fn next_line(&mut self) -> Result<Option<CountedText>, Status> {
+    pub(super) async fn next_line(&mut self) -> Result<Option<CountedText>, Status> {
         match self.next().await? {
             Some(text) if !text.as_bytes().ends_with(b"\n") => Err(internal("an answer was cut off")),
             line => Ok(line),

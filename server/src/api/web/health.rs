@@ -148,7 +148,7 @@ async fn read(member: &Member, serializable: bool) -> Result<(), ProbeError> {
 }
 
 /// Returns true for `/livez`, `/readyz`, and each of their single checks.
-pub fn is_check(path: &str) -> bool {
+pub(crate) fn is_check(path: &str) -> bool {
     path == "/livez" || path == "/readyz" || health::CHECKS.iter().any(|check| path_of(check) == path)
 }
 

@@ -54,7 +54,7 @@ const METADATA: [(&str, &str); 8] = [
 ];
 
 /// The client that makes calls.
-pub struct LocalClient {
+pub(super) struct LocalClient {
     pub api: Arc<ApiState>,
     remote: RemoteClient,
     connection: Arc<ConnectionState>,
@@ -65,7 +65,7 @@ pub struct LocalClient {
 }
 
 /// The response of a call.
-pub struct LocalResponse {
+pub(super) struct LocalResponse {
     body: ResponseBody,
     account: Account,
     /// The rest of the last frames, and the beginning of the next message with its memory.
@@ -79,7 +79,7 @@ pub struct LocalResponse {
 }
 
 impl LocalClient {
-    pub fn new(
+    pub(super) fn new(
         api: Arc<ApiState>,
         remote: RemoteClient,
         connection: Arc<ConnectionState>,
@@ -97,33 +97,33 @@ impl LocalClient {
     }
 
     /// Names the user, unless a header has done so.
-    pub fn set_default_token(&mut self, token: HeaderValue) {
+    pub(crate) fn set_default_token(&mut self, token: HeaderValue) {
         if !self.metadata.contains_key(header::AUTHORIZATION) {
             self.set_token(token);
         }
     }
 
     /// Names the user, whatever `Authorization` says. A proxy may pass on that header from a login of its own.
-    pub fn set_token(&mut self, token: HeaderValue) {
+    pub(crate) fn set_token(&mut self, token: HeaderValue) {
         self.metadata.insert(header::AUTHORIZATION, token);
         self.account = grpc::account_of_caller(&self.api, self.account.clone(), &self.metadata, &self.remote);
     }
 
     /// Waits for one reservation that covers all later calls of [`LocalClient::send`].
-    pub async fn prepay(&mut self, bytes: usize) {
+    pub(crate) async fn prepay(&mut self, bytes: usize) {
         assert!(self.prepaid.is_none(), "a second wait for the same pool could deadlock");
         self.prepaid = Some(self.account.reserve(MemoryPool::Requests, bytes).await);
     }
 
-    pub fn account(&self) -> &Account {
+    pub(super) fn account(&self) -> &Account {
         &self.account
     }
 
-    pub fn message_cost(&self, rpc: Rpc) -> MessageCost {
+    pub(crate) fn message_cost(&self, rpc: Rpc) -> MessageCost {
         grpc::message_cost(&self.api, rpc)
     }
 
-    pub fn check_timeout(&self) -> Result<(), Status> {
+    pub(crate) fn check_timeout(&self) -> Result<(), Status> {
         grpc::CallMetadata::from_headers(&self.metadata).timeout().map(drop).map_err(|_| {
             let value = String::from_utf8_lossy(self.metadata["grpc-timeout"].as_bytes());
             Status::invalid_argument(format!("invalid grpc-timeout: {value}"))
@@ -131,7 +131,7 @@ impl LocalClient {
     }
 
     /// Makes a call with one request.
-    pub async fn call(&self, rpc: Rpc, request: PaidRequest) -> Result<LocalResponse, Status> {
+    pub(super) async fn call(&self, rpc: Rpc, request: PaidRequest) -> Result<LocalResponse, Status> {
         let kind = rpc.method().kind;
         if kind == MethodKind::BidiStream {
             return self.stream(rpc, stream::iter([request])).await;
@@ -142,7 +142,7 @@ impl LocalClient {
     }
 
     /// Makes a call with many requests. Each keeps its reservation until the call asks for the next one.
-    pub async fn stream(
+    pub(super) async fn stream(
         &self,
         rpc: Rpc,
         requests: impl Stream<Item = PaidRequest> + Send + 'static,
@@ -185,7 +185,7 @@ impl LocalClient {
     }
 
     /// Makes a call with a message that was made from the head of a request. The caller must hold no reservation.
-    pub async fn send(&self, rpc: Rpc, message: impl Message) -> Result<LocalResponse, Status> {
+    pub(super) async fn send(&self, rpc: Rpc, message: impl Message) -> Result<LocalResponse, Status> {
         let cost = self.message_cost(rpc);
         let reservation = match self.prepaid {
             Some(_) => self.account.charge(MemoryPool::Requests, 0),
@@ -195,20 +195,24 @@ impl LocalClient {
     }
 
     /// Makes a call whose response is one message of a bounded size.
-    pub async fn unary<M: Message + Default>(&self, rpc: Rpc, message: impl Message) -> Result<M, Status> {
+    pub(super) async fn unary<M: Message + Default>(
+        &self,
+        rpc: Rpc,
+        message: impl Message,
+    ) -> Result<M, Status> {
         self.send(rpc, message).await?.only().await
     }
 }
 
 impl LocalResponse {
     /// Returns what a response that is made from this answer does while its client does not read.
-    pub fn when_unread(&self) -> WhenUnread {
+    pub(super) fn when_unread(&self) -> WhenUnread {
         self.body.policy_of_copy()
     }
 
     /// Returns the next bytes of frames, or `None` after a good end. The last ones must have been dropped or handed
     /// to the client. The future may be dropped without losing any.
-    pub async fn bytes(&mut self) -> Result<Option<Bytes>, Status> {
+    pub(super) async fn bytes(&mut self) -> Result<Option<Bytes>, Status> {
         let frame = unless_half_closed(self.watched.as_deref(), self.body.frame()).await?;
         match frame.transpose()?.map(Frame::into_data) {
             Some(Ok(bytes)) => Ok(Some(bytes)),
@@ -218,19 +222,19 @@ impl LocalResponse {
     }
 
     /// Counts text that was made from this answer.
-    pub fn text(&self, text: impl Into<Bytes>) -> CountedText {
+    pub(super) fn text(&self, text: impl Into<Bytes>) -> CountedText {
         CountedText::new(&self.account, text)
     }
 
     /// Returns the only message of a response.
-    pub async fn only<M: Message + Default>(mut self) -> Result<M, Status> {
+    pub(super) async fn only<M: Message + Default>(mut self) -> Result<M, Status> {
         let message = self.message().await?;
         self.bytes().await?;
         message.ok_or_else(|| Status::internal("the call gave no answer"))
     }
 
     /// Returns a copy of the next message. The caller makes its text before it waits for anything else.
-    pub async fn message<M: Message + Default>(&mut self) -> Result<Option<M>, Status> {
+    pub(super) async fn message<M: Message + Default>(&mut self) -> Result<Option<M>, Status> {
         loop {
             let (partial, memory) = &mut self.partial;
             let len = partial.first_chunk().map_or(0, |&[_, a, b, c, d]| u32::from_be_bytes([a, b, c, d]));
@@ -274,6 +278,6 @@ fn status_in(headers: &HeaderMap) -> Result<(), Status> {
     Status::from_header_map(headers).filter(|status| status.code() != Code::Ok).map_or(Ok(()), Err)
 }
 
-pub fn internal(error: impl ToString) -> Status {
+pub(super) fn internal(error: impl ToString) -> Status {
     Status::internal(error.to_string())
 }

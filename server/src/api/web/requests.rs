@@ -30,14 +30,18 @@ use tonic::Status;
 const PIECE_BYTES: usize = 16 << 10;
 
 /// The frame of one request, with the memory that its call needs for it.
-pub struct PaidRequest {
+pub(super) struct PaidRequest {
     frame: Bytes,
     reservation: Reservation,
 }
 
 impl PaidRequest {
     /// Encodes a message. `reservation` is that of the body from which the message was made.
-    pub fn encode(message: impl Message, cost: MessageCost, mut reservation: Reservation) -> PaidRequest {
+    pub(super) fn encode(
+        message: impl Message,
+        cost: MessageCost,
+        mut reservation: Reservation,
+    ) -> PaidRequest {
         let len = message.encoded_len();
         let mut frame = Vec::with_capacity(HEAD_BYTES + len);
         frame.push(0);
@@ -47,19 +51,19 @@ impl PaidRequest {
         PaidRequest { frame: frame.into(), reservation }
     }
 
-    pub fn into_parts(self) -> (Bytes, Reservation) {
+    pub(super) fn into_parts(self) -> (Bytes, Reservation) {
         (self.frame, self.reservation)
     }
 }
 
 /// Returns the largest request in JSON. Base64 and names make it larger than its message.
-pub fn request_bytes_max(api: &ApiState) -> usize {
+pub(super) fn request_bytes_max(api: &ApiState) -> usize {
     api.request_bytes_max().saturating_add(MESSAGE_OVERHEAD_BYTES).saturating_mul(2)
 }
 
 /// Translates the requests of one call.
 #[derive(Clone)]
-pub struct JsonParser {
+pub(crate) struct JsonParser {
     route: &'static GatewayRoute,
     account: Account,
     cost: MessageCost,
@@ -67,7 +71,7 @@ pub struct JsonParser {
 }
 
 impl JsonParser {
-    pub fn new(caller: &LocalClient, route: &'static GatewayRoute) -> JsonParser {
+    pub(super) fn new(caller: &LocalClient, route: &'static GatewayRoute) -> JsonParser {
         JsonParser {
             route,
             account: caller.account().clone(),
@@ -77,14 +81,14 @@ impl JsonParser {
     }
 
     /// Reads a body that is one request.
-    pub async fn read_one(&self, body: RequestBody) -> Result<PaidRequest, Status> {
+    pub(super) async fn read_one(&self, body: RequestBody) -> Result<PaidRequest, Status> {
         let ReservedBody { bytes, reservation } =
             body.read(self.bytes_max, |len| self.text_cost(len)).await?;
         self.parse(&bytes, reservation)
     }
 
     /// Returns the requests in the body of a stream.
-    pub async fn read_many(self, mut body: RequestBody) -> Result<JsonRequests<RequestBody>, Status> {
+    pub(crate) async fn read_many(self, mut body: RequestBody) -> Result<JsonRequests<RequestBody>, Status> {
         // A client that names the length has all its requests ready. Any other may wait for responses between them.
         if body.announced_len().is_some() {
             let ReservedBody { mut bytes, .. } = body.read(self.bytes_max, |len| len).await?;
@@ -122,7 +126,7 @@ impl JsonParser {
 }
 
 /// Where the text of a stream comes from.
-pub trait TextSource {
+pub(crate) trait TextSource {
     /// Returns at most `len` bytes as soon as any have arrived, or `None` at the end.
     fn next_piece(&mut self, len: usize) -> impl Future<Output = Result<Option<Bytes>, Status>> + Send;
 }
@@ -134,7 +138,7 @@ impl TextSource for RequestBody {
 }
 
 /// Why a stream has no further request.
-pub enum StreamError {
+pub(crate) enum StreamError {
     /// The text is no request. The source is still intact.
     Unreadable(Status),
     Broken(Status),
@@ -148,7 +152,7 @@ impl From<StreamError> for Status {
 }
 
 /// The requests in the text of a stream.
-pub struct JsonRequests<S> {
+pub(crate) struct JsonRequests<S> {
     parser: JsonParser,
     source: S,
     /// The rest of the last piece.
@@ -156,12 +160,12 @@ pub struct JsonRequests<S> {
 }
 
 impl<S: TextSource> JsonRequests<S> {
-    pub fn new(parser: JsonParser, source: S) -> JsonRequests<S> {
+    pub(super) fn new(parser: JsonParser, source: S) -> JsonRequests<S> {
         JsonRequests { parser, source, unread: Bytes::new() }
     }
 
     /// Returns the next request, or `None` at the end of the text.
-    pub async fn next(&mut self) -> Result<Option<PaidRequest>, StreamError> {
+    pub(super) async fn next(&mut self) -> Result<Option<PaidRequest>, StreamError> {
         let Some((json, reservation)) = self.next_text().await.map_err(StreamError::Broken)? else {
             return Ok(None);
         };
@@ -177,7 +181,7 @@ impl<S: TextSource> JsonRequests<S> {
     }
 
     /// Drops the rest of the text as it arrives.
-    pub async fn discard(mut self) -> Result<(), Status> {
+    pub(super) async fn discard(mut self) -> Result<(), Status> {
         while self.source.next_piece(FREE_TEXT_BYTES).await?.is_some() {}
         Ok(())
     }

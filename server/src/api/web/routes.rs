@@ -59,7 +59,7 @@ pub(super) struct RouteCaller<'a> {
 
 impl<'a> RouteCaller<'a> {
     /// Checks the permission of the route's policy. A refusal gets its audit line here.
-    pub async fn authorize(
+    pub(crate) async fn authorize(
         api: &'a ApiState,
         route: Route,
         remote: &'a RemoteClient,
@@ -82,7 +82,7 @@ impl<'a> RouteCaller<'a> {
     }
 
     /// Writes the audit line of the request, with gRPC's code for its result.
-    pub fn audit(&self, target: Option<&str>, code: u32) {
+    pub(super) fn audit(&self, target: Option<&str>, code: u32) {
         let Some(log) = self.api.insight.audit() else { return };
         let user = self.user.as_deref();
         log.record_route(&RouteRequest { route: self.route, user, address: self.address, target, code });

@@ -26,31 +26,31 @@ const PAGE_BYTES: usize = 64 << 10;
 
 /// A part of a response that is counted in the budget.
 #[derive(Default)]
-pub struct CountedText(Bytes);
+pub(super) struct CountedText(Bytes);
 
 impl CountedText {
-    pub fn new(account: &Account, text: impl Into<Bytes>) -> CountedText {
+    pub(super) fn new(account: &Account, text: impl Into<Bytes>) -> CountedText {
         match text.into() {
             text if text.len() <= FREE_BYTES => CountedText(text),
             text => CountedText(account.charge(MemoryPool::Responses, text.len()).attach(text)),
         }
     }
 
-    pub fn as_bytes(&self) -> &[u8] {
+    pub(super) fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 
-    pub fn into_bytes(self) -> Bytes {
+    pub(super) fn into_bytes(self) -> Bytes {
         self.0
     }
 
-    pub fn split_to(&mut self, len: usize) -> CountedText {
+    pub(super) fn split_to(&mut self, len: usize) -> CountedText {
         CountedText(self.0.split_to(len))
     }
 }
 
 /// Returns a body whose first part is already there.
-pub fn body_after(
+pub(crate) fn body_after(
     first: CountedText,
     rest: impl Stream<Item = Result<CountedText, Status>> + Send + 'static,
     when_unread: WhenUnread,
@@ -60,14 +60,14 @@ pub fn body_after(
 }
 
 /// Waits until a client may have another page.
-pub async fn wait_for_page(account: &Account) {
+pub(crate) async fn wait_for_page(account: &Account) {
     if account.used(MemoryPool::Responses) > 0 {
         drop(account.reserve(MemoryPool::Responses, PAGE_BYTES).await);
     }
 }
 
 /// Counts the body of a response if it is whole. Every response to a client passes through here.
-pub async fn counted(account: &Account, response: Response<ResponseBody>) -> Response<ResponseBody> {
+pub(super) async fn counted(account: &Account, response: Response<ResponseBody>) -> Response<ResponseBody> {
     if response.body().size_hint().exact().is_none_or(|len| len <= FREE_BYTES as u64) {
         return response;
     }

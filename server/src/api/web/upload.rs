@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 /// This much of a request is part of its stream's memory.
-pub const FREE_TEXT_BYTES: usize = 1 << 10;
+pub(crate) const FREE_TEXT_BYTES: usize = 1 << 10;
 /// A request that costs no more than this needs no reservation, as in gRPC.
 const FREE_COST_BYTES: usize = 2 << 10;
 /// At most this much of an unused body is read, for at most this time.
@@ -29,19 +29,19 @@ const UNUSED_TIMEOUT: Duration = Duration::from_secs(10);
 const EXCESS_BYTES_MAX: usize = 64 << 20;
 
 /// A body that was not read yet, with the account that pays for it.
-pub struct RequestBody {
+pub(super) struct RequestBody {
     upload: IncomingBody,
     account: Account,
 }
 
 /// Bytes of a request, with a reservation for them and for all that is made from them.
-pub struct ReservedBody {
+pub(super) struct ReservedBody {
     pub bytes: Bytes,
     pub reservation: Reservation,
 }
 
 /// Waits for the memory of a request. The caller must hold no other.
-pub async fn reserve(account: &Account, bytes: usize) -> Reservation {
+pub(super) async fn reserve(account: &Account, bytes: usize) -> Reservation {
     if bytes <= FREE_COST_BYTES {
         return account.charge(MemoryPool::Requests, 0);
     }
@@ -49,17 +49,17 @@ pub async fn reserve(account: &Account, bytes: usize) -> Reservation {
 }
 
 impl RequestBody {
-    pub fn new(upload: IncomingBody, account: Account) -> RequestBody {
+    pub(super) fn new(upload: IncomingBody, account: Account) -> RequestBody {
         RequestBody { upload, account }
     }
 
     /// Returns the length that the client has named.
-    pub fn announced_len(&self) -> Option<usize> {
+    pub(crate) fn announced_len(&self) -> Option<usize> {
         self.upload.size_hint().exact().map(|len| usize::try_from(len).unwrap_or(usize::MAX))
     }
 
     /// Reads the whole body. `cost` returns the memory that a body of some length leads to.
-    pub async fn read(
+    pub(super) async fn read(
         mut self,
         bytes_max: usize,
         cost: impl Fn(usize) -> usize,
@@ -111,13 +111,13 @@ impl RequestBody {
     }
 
     /// Reads a body that nothing needs.
-    pub async fn discard(self) {
+    pub(super) async fn discard(self) {
         discard(self.upload).await;
     }
 }
 
 /// Reads a body that nothing needs.
-pub async fn discard<B: http_body::Body + Unpin>(body: B) {
+pub(super) async fn discard<B: http_body::Body + Unpin>(body: B) {
     skip(body, UNUSED_BYTES_MAX).await;
 }
 

@@ -41,12 +41,12 @@ const KEY_SUFFIX: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /// The time for the last messages, and for the client to close its end.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub fn is_upgrade<B>(request: &Request<B>) -> bool {
+pub(super) fn is_upgrade<B>(request: &Request<B>) -> bool {
     request.method() == Method::GET
         && text_of(request.headers(), header::UPGRADE).eq_ignore_ascii_case("websocket")
 }
 
-pub fn accept(
+pub(super) fn accept(
     mut caller: LocalClient,
     connection: &ConnectionState,
     request: Request<RequestBody>,

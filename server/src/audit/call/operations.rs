@@ -23,7 +23,7 @@ pub(super) struct KeyOperation {
 }
 
 impl KeyOperation {
-    pub fn new(op: AuditOperation, key: &Bytes, range_end: &Bytes) -> KeyOperation {
+    pub(super) fn new(op: AuditOperation, key: &Bytes, range_end: &Bytes) -> KeyOperation {
         KeyOperation {
             op,
             key: key.clone(),
@@ -39,25 +39,25 @@ impl KeyOperation {
 pub(super) struct KeyOperations(pub Vec<KeyOperation>);
 
 impl KeyOperations {
-    pub fn add(&mut self, op: AuditOperation, key: &Bytes, range_end: &Bytes, path: &TxnPath) {
+    pub(super) fn add(&mut self, op: AuditOperation, key: &Bytes, range_end: &Bytes, path: &TxnPath) {
         self.0.push(KeyOperation { path: path.into(), ..KeyOperation::new(op, key, range_end) });
     }
 
-    pub fn add_put(&mut self, put: &pb::PutRequest, path: &TxnPath) {
+    pub(super) fn add_put(&mut self, put: &pb::PutRequest, path: &TxnPath) {
         if put.prev_kv {
             self.add(AuditOperation::Get, &put.key, &Bytes::new(), path);
         }
         self.add(AuditOperation::Put, &put.key, &Bytes::new(), path);
     }
 
-    pub fn add_delete(&mut self, delete: &pb::DeleteRangeRequest, path: &TxnPath) {
+    pub(super) fn add_delete(&mut self, delete: &pb::DeleteRangeRequest, path: &TxnPath) {
         if delete.prev_kv {
             self.add(AuditOperation::Get, &delete.key, &delete.range_end, path);
         }
         self.add(AuditOperation::Delete, &delete.key, &delete.range_end, path);
     }
 
-    pub fn add_txn(&mut self, txn: &pb::TxnRequest, path: &mut Vec<(bool, usize)>) {
+    pub(crate) fn add_txn(&mut self, txn: &pb::TxnRequest, path: &mut Vec<(bool, usize)>) {
         // A client finds a value by comparing it with guesses, one byte after the other.
         for compare in txn.compare.iter().filter(|compare| compare.target() == CompareTarget::Value) {
             self.add(AuditOperation::Get, &compare.key, &compare.range_end, path);
@@ -80,14 +80,14 @@ impl KeyOperations {
     }
 
     /// Gives the deletion of a call outside a transaction its count.
-    pub fn set_deleted(&mut self, deleted: u64) {
+    pub(crate) fn set_deleted(&mut self, deleted: u64) {
         for deletion in self.0.iter_mut().filter(|operation| operation.op == AuditOperation::Delete) {
             deletion.deleted = Some(deleted);
         }
     }
 
     /// Drops the operations of the branches that did not run, and gives the deletions their counts.
-    pub fn retain_executed(&mut self, done: &TxnDone) {
+    pub(crate) fn retain_executed(&mut self, done: &TxnDone) {
         // The comparisons of the outermost transaction always run.
         self.0.retain(|operation| operation.path.is_empty() || result_at(done, &operation.path).is_some());
         for deletion in self.0.iter_mut().filter(|operation| operation.op == AuditOperation::Delete) {

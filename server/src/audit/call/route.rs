@@ -30,7 +30,7 @@ pub(crate) struct RouteRequest<'a> {
 
 impl AuditLog {
     /// Writes the line of a machine that showed a join token.
-    pub fn record_join(&self, address: Option<IpAddr>, is_granted: bool) {
+    pub(crate) fn record_join(&self, address: Option<IpAddr>, is_granted: bool) {
         let address = address.map(|address| address.to_string()).unwrap_or_default();
         let code = if is_granted { 0 } else { errors::PERMISSION_DENIED.code };
         let target = Some("the key of the authority");
@@ -38,7 +38,7 @@ impl AuditLog {
     }
 
     /// Writes the line of a request, if the policy of its route asks for one.
-    pub fn record_route(&self, request: &RouteRequest<'_>) {
+    pub(crate) fn record_route(&self, request: &RouteRequest<'_>) {
         let Some(rule) = request.route.policy().audit else { return };
         let is_unauthenticated_failure = request.code != 0 && request.user == Some("");
         let is_always_logged = rule == Audit::Always && !is_unauthenticated_failure;

@@ -44,7 +44,7 @@ const OTHERS_AND_GROUP: u32 = 0o022;
 
 /// The purpose of a certificate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum CertificatePurpose {
+pub(crate) enum CertificatePurpose {
     /// For a member, to present to its clients.
     Server,
     /// For a member, to present to other members. Both ends of such a connection present one.
@@ -54,10 +54,10 @@ pub enum CertificatePurpose {
 }
 
 impl CertificatePurpose {
-    pub const ALL: [CertificatePurpose; 3] =
+    pub(super) const ALL: [CertificatePurpose; 3] =
         [CertificatePurpose::Server, CertificatePurpose::Peer, CertificatePurpose::Client];
 
-    pub fn name(self) -> &'static str {
+    pub(super) fn name(self) -> &'static str {
         match self {
             CertificatePurpose::Server => "server",
             CertificatePurpose::Peer => "peer",
@@ -94,7 +94,7 @@ impl FromStr for CertificatePurpose {
 }
 
 /// A certificate in the directory.
-pub struct StoredCertificate {
+pub(crate) struct StoredCertificate {
     /// The name of its files.
     pub name: String,
     pub facts: CertificateInfo,
@@ -105,19 +105,19 @@ pub struct StoredCertificate {
 }
 
 impl StoredCertificate {
-    pub fn hosts(&self) -> Vec<String> {
+    pub(super) fn hosts(&self) -> Vec<String> {
         let addresses = self.facts.ip_addresses.iter().map(ToString::to_string);
         self.facts.dns_names.iter().cloned().chain(addresses).collect()
     }
 
     /// Returns the number of whole days until it expires, negative after that.
-    pub fn days(&self) -> i64 {
+    pub(super) fn days(&self) -> i64 {
         self.facts.days_left(SystemTime::now())
     }
 }
 
 /// The CA of a directory.
-pub struct CertificateAuthority {
+pub(crate) struct CertificateAuthority {
     dir: PathBuf,
     issuer: Issuer<'static, KeyPair>,
     own: CertificateInfo,
@@ -125,13 +125,13 @@ pub struct CertificateAuthority {
 }
 
 /// Returns the files of a name: certificate and key.
-pub fn paths(dir: &Path, name: &str) -> (PathBuf, PathBuf) {
+pub(super) fn paths(dir: &Path, name: &str) -> (PathBuf, PathBuf) {
     (dir.join(format!("{name}.pem")), dir.join(format!("{name}.key")))
 }
 
 impl CertificateAuthority {
     /// Creates a CA in a directory that has none.
-    pub fn init(dir: &Path, common_name: &str, days: u32) -> Result<CertificateAuthority, TlsError> {
+    pub(super) fn init(dir: &Path, common_name: &str, days: u32) -> Result<CertificateAuthority, TlsError> {
         DirBuilder::new()
             .recursive(true)
             .mode(0o700)
@@ -151,7 +151,7 @@ impl CertificateAuthority {
     }
 
     /// Opens the CA of a directory.
-    pub fn open(dir: &Path) -> Result<CertificateAuthority, TlsError> {
+    pub(super) fn open(dir: &Path) -> Result<CertificateAuthority, TlsError> {
         check_not_writable_by_others(dir, OTHERS)?;
         let (cert, key) = paths(dir, NAME);
         let pem = read(&cert)?;
@@ -168,12 +168,12 @@ impl CertificateAuthority {
     }
 
     /// Returns true if a renewal cannot make the certificate last longer.
-    pub fn limits(&self, stored: &StoredCertificate) -> bool {
+    pub(super) fn limits(&self, stored: &StoredCertificate) -> bool {
         stored.facts.not_after_s >= self.own.not_after_s
     }
 
     /// Issues a certificate for a name that has none, or whose certificate is revoked.
-    pub fn issue(
+    pub(super) fn issue(
         &self,
         name: &str,
         purpose: CertificatePurpose,
@@ -187,7 +187,7 @@ impl CertificateAuthority {
     }
 
     /// Issues a new certificate with a new key for the same name.
-    pub fn rotate(
+    pub(super) fn rotate(
         &self,
         stored: &StoredCertificate,
         purpose: CertificatePurpose,
@@ -198,7 +198,7 @@ impl CertificateAuthority {
     }
 
     /// Revokes the certificates of these names, and also their rotated ones that are still valid.
-    pub fn revoke(&mut self, names: &[String]) -> Result<(), TlsError> {
+    pub(super) fn revoke(&mut self, names: &[String]) -> Result<(), TlsError> {
         let rotated = self.rotated()?;
         for name in names {
             let stored = self.read_certificate(name.clone())?;
@@ -265,7 +265,7 @@ impl CertificateAuthority {
     }
 
     /// Lists the certificates of the directory by name, the CA's own last.
-    pub fn list(&self) -> Result<Vec<StoredCertificate>, TlsError> {
+    pub(super) fn list(&self) -> Result<Vec<StoredCertificate>, TlsError> {
         let unreadable = |source| TlsError::Read { file: self.dir.clone(), source };
         let mut names = Vec::new();
         for entry in fs::read_dir(&self.dir).map_err(unreadable)? {

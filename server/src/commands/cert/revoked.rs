@@ -19,10 +19,10 @@ use std::{
 };
 use x509_parser::prelude::{CertificateRevocationList, FromDer as _};
 
-pub const CRL_FILE: &str = "ca.crl";
+pub(crate) const CRL_FILE: &str = "ca.crl";
 
 /// The CRL of one directory.
-pub struct RevocationList {
+pub(crate) struct RevocationList {
     file: PathBuf,
     number: u64,
     /// The time at which each certificate was revoked, in Unix seconds, by serial number.
@@ -36,7 +36,7 @@ impl RevocationList {
     ///
     /// # Errors
     /// If it cannot be read.
-    pub fn open(dir: &Path, subject: &[u8]) -> Result<RevocationList, TlsError> {
+    pub(super) fn open(dir: &Path, subject: &[u8]) -> Result<RevocationList, TlsError> {
         let file = dir.join(CRL_FILE);
         let mut revoked =
             RevocationList { file: file.clone(), number: 0, since_s: BTreeMap::new(), foreign: Vec::new() };
@@ -62,11 +62,11 @@ impl RevocationList {
         Ok(revoked)
     }
 
-    pub fn contains(&self, serial: &[u8]) -> bool {
+    pub(super) fn contains(&self, serial: &[u8]) -> bool {
         self.since_s.contains_key(serial)
     }
 
-    pub fn add(&mut self, serial: Vec<u8>, now: SystemTime) {
+    pub(super) fn add(&mut self, serial: Vec<u8>, now: SystemTime) {
         let now_s = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         self.since_s.entry(serial).or_insert(now_s);
     }
@@ -76,7 +76,7 @@ impl RevocationList {
     ///
     /// # Errors
     /// If the file cannot be written.
-    pub fn write(&mut self, issuer: &Issuer<'_, KeyPair>, ends_s: i64) -> Result<(), TlsError> {
+    pub(super) fn write(&mut self, issuer: &Issuer<'_, KeyPair>, ends_s: i64) -> Result<(), TlsError> {
         let at = |seconds: u64| (UNIX_EPOCH + Duration::from_secs(seconds)).into();
         let entry = |(serial, since_s): (&Vec<u8>, &u64)| RevokedCertParams {
             serial_number: SerialNumber::from_slice(serial),

@@ -78,7 +78,7 @@ struct ReleaseCa {
 
 impl ReleaseSecrets {
     /// Runs until a signal ends the process, or a check fails. The kubelet then restarts it, and shows the failure.
-    pub fn keep_current(&self, days: u32) -> Result<Infallible, SecretsError> {
+    pub(crate) fn keep_current(&self, days: u32) -> Result<Infallible, SecretsError> {
         cairn_host::process::signals::end_while_starting()?;
         tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
             let mut retries = 0;

@@ -29,11 +29,11 @@ use std::{
 use tokio::time::timeout;
 use tracing::warn;
 
-pub fn trust_file(file: &Path) -> ServerTrust {
+pub(crate) fn trust_file(file: &Path) -> ServerTrust {
     ServerTrust::Authorities { file: file.to_owned(), revoked: None, allowed: AllowedSubjects::Any }
 }
 
-pub fn dial(
+pub(super) fn dial(
     trust: ServerTrust,
     identity: Option<(PathBuf, PathBuf)>,
 ) -> Result<Arc<DialTls>, ProxyStartError> {
@@ -43,7 +43,7 @@ pub fn dial(
 }
 
 /// Returns at least one endpoint. `tls_flag` is the flag that names the CAs.
-pub async fn find(
+pub(super) async fn find(
     flags: &CommonFlags,
     own: SocketAddr,
     tls: Option<&Arc<DialTls>>,
@@ -99,7 +99,7 @@ fn reaches(endpoint: SocketAddr, own: SocketAddr) -> bool {
 }
 
 /// Keeps the endpoints that present a trusted certificate for `name`, or for their own host.
-pub async fn retain_verified(
+pub(crate) async fn retain_verified(
     targets: Vec<GatewayTarget>,
     tls: &Arc<DialTls>,
     name: Option<&str>,
@@ -136,12 +136,12 @@ async fn verify_endpoint(url: &str, tls: &Arc<DialTls>, name: Option<&str>) -> R
         .map_err(ConnectError::Tls)
 }
 
-pub fn without_tls(url: &str) -> String {
+pub(super) fn without_tls(url: &str) -> String {
     url.replacen("s://", "://", 1)
 }
 
 /// Formats an error without the advice for members, which names flags that a proxy does not have.
-pub fn explain(error: ConnectError) -> String {
+pub(super) fn explain(error: ConnectError) -> String {
     match error {
         ConnectError::Untrusted(url) => {
             format!("{url} needs --cacert, the authorities of the members' certificates")

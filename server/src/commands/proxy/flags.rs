@@ -17,7 +17,7 @@ const STATUSES: &str = "Exit codes: 1 invalid configuration, 2 usage error, 8 ca
 
 #[derive(Parser)]
 #[command(name = "cairn", bin_name = "cairn", no_binary_name = true, args_override_self = true)]
-pub enum ProxyCommand {
+pub(super) enum ProxyCommand {
     /// Forwards each TCP connection to a member, so clients need only one address
     #[command(after_help = STATUSES, override_usage = "cairn gateway start [OPTIONS]")]
     Gateway(Box<GatewayFlags>),
@@ -32,7 +32,7 @@ enum ProxyAction {
 }
 
 #[derive(Args)]
-pub struct CommonFlags {
+pub(super) struct CommonFlags {
     #[arg(value_name = "start", hide_possible_values = true, help = "Runs until stopped by a signal")]
     _action: ProxyAction,
     /// The listen address
@@ -56,7 +56,7 @@ pub struct CommonFlags {
 }
 
 #[derive(Args)]
-pub struct GatewayFlags {
+pub(super) struct GatewayFlags {
     #[command(flatten)]
     pub common: CommonFlags,
     /// The CA bundle; endpoints that fail verification at startup are not used
@@ -68,7 +68,7 @@ pub struct GatewayFlags {
 }
 
 #[derive(Args)]
-pub struct GrpcProxyFlags {
+pub(super) struct GrpcProxyFlags {
     #[command(flatten)]
     pub common: CommonFlags,
     /// How often to sync endpoints from the member list; 0 = never
@@ -111,7 +111,7 @@ pub struct GrpcProxyFlags {
 }
 
 #[derive(Args)]
-pub struct UpstreamFlags {
+pub(super) struct UpstreamFlags {
     /// The CA bundle that verifies the members' certificates
     #[arg(long, value_name = "FILE")]
     pub cacert: Option<PathBuf>,
@@ -142,7 +142,7 @@ pub struct UpstreamFlags {
 }
 
 #[derive(Args)]
-pub struct ListenerFlags {
+pub(super) struct ListenerFlags {
     /// The proxy's server certificate
     #[arg(long, value_name = "FILE", requires = "key_file")]
     pub cert_file: Option<PathBuf>,
@@ -190,7 +190,7 @@ pub struct ListenerFlags {
     pub memory_budget_bytes: u64,
 }
 
-pub fn read(arguments: &[String]) -> Result<ProxyCommand, clap::Error> {
+pub(super) fn read(arguments: &[String]) -> Result<ProxyCommand, clap::Error> {
     let as_in_go = |flag: Arg| match flag.get_action() {
         ArgAction::SetTrue => flag
             .action(ArgAction::Set)

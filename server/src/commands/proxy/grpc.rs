@@ -62,7 +62,7 @@ struct ProxyListener {
     request_bytes_max: usize,
 }
 
-pub async fn start(flags: &GrpcProxyFlags) -> Result<(), ProxyStartError> {
+pub(super) async fn start(flags: &GrpcProxyFlags) -> Result<(), ProxyStartError> {
     check(flags)?;
     let budget = MemoryBudget::new(memory::budget_bytes(flags.clients.memory_budget_bytes).map_err(refused)?);
     let (listener, address) = bind(&flags.common.listen_addr).await?;
@@ -172,7 +172,7 @@ fn upstream_tls(flags: &UpstreamFlags) -> Result<Option<Arc<DialTls>>, ProxyStar
 }
 
 /// Refuses a certificate that names a user. Its file may change, so each new connection asks again.
-pub fn check_nameless(dial: &DialTls) -> io::Result<()> {
+pub(crate) fn check_nameless(dial: &DialTls) -> io::Result<()> {
     match (DialTlsSettings::own(&dial.current()), &dial.settings().shown) {
         (Some(own), Some((file, _))) if !own.common_name.is_empty() => Err(io::Error::other(format!(
             "cert has non empty Common Name ({}): {}: every client of the proxy would act as that user",

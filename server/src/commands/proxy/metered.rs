@@ -39,14 +39,14 @@ const FREE_REQUEST_BYTES: usize = 1 << 10;
 const BACKLOG_BYTES: usize = 4 * STREAM_WINDOW_BYTES;
 
 /// A client's share, as the crate `cairn-proxy` sees it.
-pub struct ClientMemory {
+pub(crate) struct ClientMemory {
     account: Account,
     /// What a member may send of a call's responses before the proxy asks for them.
     window: Mutex<Option<Reservation>>,
 }
 
 impl ClientMemory {
-    pub fn new(account: Account, window: Option<Reservation>) -> Arc<ClientMemory> {
+    pub(super) fn new(account: Account, window: Option<Reservation>) -> Arc<ClientMemory> {
         Arc::new(ClientMemory { account, window: Mutex::new(window) })
     }
 }
@@ -88,7 +88,7 @@ fn refuse_stream(account: &Account) -> Status {
 }
 
 /// Passes on a call. `bytes_max` is the size of the largest request.
-pub async fn call(
+pub(super) async fn call(
     proxy: &Proxy,
     account: Account,
     rpc: Rpc,
@@ -125,7 +125,7 @@ pub async fn call(
 }
 
 /// Passes on the metrics of a member.
-pub async fn member_page(proxy: &Proxy, account: Account, path: &str) -> Response<ResponseBody> {
+pub(crate) async fn member_page(proxy: &Proxy, account: Account, path: &str) -> Response<ResponseBody> {
     // As on a member, a connection that holds nothing gets a page at once.
     let window = match account.used(MemoryPool::Responses) {
         0 => account.charge(MemoryPool::Responses, STREAM_WINDOW_BYTES),

@@ -16,10 +16,10 @@ use std::{
 };
 
 const CLIENT_PORT: u16 = 2379;
-pub const PEER_PORT: u16 = 2380;
+pub(crate) const PEER_PORT: u16 = 2380;
 
 /// Takes each part from the flags, or from an earlier run, or from this machine.
-pub fn choose(
+pub(super) fn choose(
     flags: &MemberFlags,
     earlier: Option<&MemberAddress>,
     find_host: impl FnOnce() -> Result<String, SetupError>,
@@ -35,7 +35,7 @@ pub fn choose(
 }
 
 /// Returns the only address of this machine, or asks a terminal for one of several. IPv6 counts only without IPv4.
-pub fn find_host() -> Result<String, SetupError> {
+pub(crate) fn find_host() -> Result<String, SetupError> {
     let mut found = if_addrs::get_if_addrs().map_err(SetupError::io("list the addresses of this machine"))?;
     found
         .retain(|interface| interface.is_oper_up() && !interface.is_loopback() && !interface.is_link_local());

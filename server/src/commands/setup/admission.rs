@@ -49,7 +49,7 @@ const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 const EXCHANGE_ROUND_TRIPS: u32 = 20;
 
 /// How this machine belongs to the cluster.
-pub struct Admission {
+pub(super) struct Admission {
     /// They have the address from before, if the member is to move.
     pub settings: PkiSettings,
     /// The address that the flags ask for.
@@ -63,7 +63,7 @@ struct Applicant<'a> {
     earlier: Option<&'a PkiSettings>,
 }
 
-pub async fn admit(
+pub(super) async fn admit(
     machine: &Machine,
     flags: &JoinFlags,
     token: Option<JoinToken>,

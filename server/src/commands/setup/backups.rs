@@ -42,7 +42,7 @@ struct Timeline {
 }
 
 /// Returns the origin in the report of `cairnctl restore`. A snapshot names no cluster, and its origin is all zeros.
-pub fn origin(report: &str) -> ClusterOrigin {
+pub(super) fn origin(report: &str) -> ClusterOrigin {
     let (line, revision) = restored_point(report).unwrap_or_default();
     ClusterOrigin {
         cluster_id: cluster_of(line).unwrap_or_default(),
@@ -53,7 +53,7 @@ pub fn origin(report: &str) -> ClusterOrigin {
 }
 
 /// Prints what a continuous backup has beyond the point in the report of `cairnctl restore`.
-pub fn compare_with_point(address: &str, report: &str) {
+pub(crate) fn compare_with_point(address: &str, report: &str) {
     let Some((line, revision)) = restored_point(report) else { return };
     let timelines = list(cairnctl(), address).unwrap_or_default();
     for later in timelines.iter().filter(|timeline| timeline.newest_revision > revision) {
@@ -78,7 +78,7 @@ fn warn_of_other_timeline(Timeline { line, newest_revision }: &Timeline) {
 
 /// The target of this machine's backup service.
 #[derive(Default)]
-pub struct ServiceBackup {
+pub(crate) struct ServiceBackup {
     target: String,
     /// It is empty if the target cannot be listed.
     timelines: Vec<Timeline>,
@@ -86,7 +86,7 @@ pub struct ServiceBackup {
 
 impl ServiceBackup {
     /// Returns `None` if there is no service, or if its target is the source or says nothing about it.
-    pub fn list(machine: &Machine, source: &Source) -> Option<ServiceBackup> {
+    pub(super) fn list(machine: &Machine, source: &Source) -> Option<ServiceBackup> {
         let (target, command) = service_target(machine)?;
         match source {
             Source::Backup(address) if is_same_target(address, &target) => None,
@@ -95,7 +95,7 @@ impl ServiceBackup {
         }
     }
 
-    pub fn highest_revision(&self) -> u64 {
+    pub(super) fn highest_revision(&self) -> u64 {
         self.timelines
             .iter()
             .map(|timeline| timeline.newest_revision.unsigned_abs())
@@ -104,7 +104,7 @@ impl ServiceBackup {
     }
 
     /// Prints whether it has later writes than the source, which ends at `origin`.
-    pub fn compare(&self, origin: ClusterOrigin) {
+    pub(super) fn compare(&self, origin: ClusterOrigin) {
         let ServiceBackup { target, timelines } = self;
         let is_own = |timeline: &&Timeline| cluster_of(&timeline.line) == Some(origin.cluster_id);
         let later = timelines

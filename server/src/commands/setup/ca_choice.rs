@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 
 /// What the old stores on this machine know of rotations.
 #[derive(Default)]
-pub struct Rotations {
+pub(super) struct Rotations {
     /// The CAs that rotations have dropped, by the id of a CA that has followed them.
     pub finished: BTreeMap<String, Vec<String>>,
     /// The new CAs of aborted rotations.
@@ -23,7 +23,7 @@ pub struct Rotations {
 }
 
 #[derive(PartialEq, Debug)]
-pub enum CaChoice {
+pub(super) enum CaChoice {
     /// The one in this machine's directory.
     Local(Lineage),
     Saved(PkiDir),
@@ -32,7 +32,7 @@ pub enum CaChoice {
 
 impl CaChoice {
     /// Returns the ids of the existing CAs whose keys the new cluster gets. There are two during a rotation.
-    pub fn held_ids(&self, local: &PkiDir) -> Result<Vec<String>, SetupError> {
+    pub(super) fn held_ids(&self, local: &PkiDir) -> Result<Vec<String>, SetupError> {
         let authorities = match self {
             CaChoice::Local(_) => local.authorities()?,
             CaChoice::Saved(dir) => dir.authorities()?,
@@ -44,7 +44,7 @@ impl CaChoice {
 
 /// How a CA is related to the one that the source has recorded.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub enum Lineage {
+pub(super) enum Lineage {
     /// It is that CA, or the source has recorded none.
     Same,
     /// A rotation has led to it after the source ended.
@@ -104,7 +104,7 @@ impl HeldCas {
 }
 
 /// `saved` are the directories in which the source may have brought a CA along.
-pub fn choose(
+pub(super) fn choose(
     recorded: Option<&AuthorityRecord>,
     local: &PkiDir,
     saved: &[PkiDir],

@@ -39,16 +39,16 @@ use tokio::{
 use tonic::{Code, Status};
 
 /// A step fails after this time without progress.
-pub const STEP_TIMEOUT: Duration = Duration::from_secs(120);
+pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a near cluster may be silent before a call is retried.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-pub const RETRY_PAUSE: Duration = Duration::from_millis(200);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// A step that takes longer says what it waits for.
 const QUIET_TIME: Duration = Duration::from_secs(8);
 const UNHEALTHY: &str = "a voter is down. Start it, or run `cairnctl member remove` on another member";
 
 /// The settings of a cluster, by name.
-pub type SettingValues = BTreeMap<String, String>;
+pub(super) type SettingValues = BTreeMap<String, String>;
 
 fn endpoints(urls: &[String]) -> Vec<Endpoint> {
     urls.iter().map(|url| Endpoint::new(url)).collect()
@@ -69,25 +69,25 @@ fn load_root_tls(pki: &PkiDir) -> Result<DialTls, TlsError> {
     DialTls::new(DialTlsSettings { shown: identity, trust, protocol: TlsProtocol::default() })
 }
 
-pub struct ClusterClient {
+pub(super) struct ClusterClient {
     channel: Channel,
     /// A refusal of this machine's certificate is permanent.
     ends_at_refusal: bool,
 }
 
 impl ClusterClient {
-    pub fn new(urls: &[String], dialer: PeerDialer) -> ClusterClient {
+    pub(super) fn new(urls: &[String], dialer: PeerDialer) -> ClusterClient {
         let channel = Channel::new(endpoints(urls), Arc::new(dialer), ConnectionOptions::default());
         ClusterClient { channel, ends_at_refusal: false }
     }
 
     /// Returns a client whose calls end with [`SetupError::Removed`] if the cluster refuses its certificate.
-    pub fn ending_at_refusal(self) -> ClusterClient {
+    pub(crate) fn ending_at_refusal(self) -> ClusterClient {
         ClusterClient { ends_at_refusal: true, ..self }
     }
 
     /// Returns a client that presents the certificate of the user root.
-    pub async fn as_root(urls: &[String], pki: &PkiDir) -> Result<ClusterClient, SetupError> {
+    pub(super) async fn as_root(urls: &[String], pki: &PkiDir) -> Result<ClusterClient, SetupError> {
         let pki = pki.clone();
         let loaded = spawn_blocking(move || load_root_tls(&pki)).await;
         let tls = loaded.expect("reading certificates does not panic")?;
@@ -107,7 +107,7 @@ impl ClusterClient {
     }
 
     /// Retries a call until it succeeds, or until `service` has ended.
-    pub async fn retry<T>(
+    pub(super) async fn retry<T>(
         &self,
         what: &'static str,
         service: Option<&MemberService>,
@@ -140,7 +140,7 @@ impl ClusterClient {
         cluster_client::ClusterClient::new(self.channel.clone())
     }
 
-    pub async fn members(
+    pub(super) async fn members(
         &self,
         service: Option<&MemberService>,
     ) -> Result<pb::MemberListResponse, SetupError> {
@@ -149,7 +149,7 @@ impl ClusterClient {
     }
 
     /// Asks once. Returns whether a member has a quorum, or belongs to a cluster that has shut this machine out.
-    pub async fn finds_live_cluster(&self) -> bool {
+    pub(crate) async fn finds_live_cluster(&self) -> bool {
         let is_live = async |endpoint: &Endpoint| {
             let mut cluster = cluster_client::ClusterClient::new(self.channel.to_endpoint(endpoint));
             let request = pb::MemberListRequest { linearizable: true };
@@ -163,7 +163,7 @@ impl ClusterClient {
     }
 
     /// Asks once. Returns whether a quorum of the cluster with this hexadecimal id counts this member as its own.
-    pub async fn finds_membership(&self, cluster_id: &str, member_id: &str) -> bool {
+    pub(crate) async fn finds_membership(&self, cluster_id: &str, member_id: &str) -> bool {
         let confirms = async |endpoint: &Endpoint| {
             let mut cluster = cluster_client::ClusterClient::new(self.channel.to_endpoint(endpoint));
             let request = pb::MemberListRequest { linearizable: true };
@@ -178,7 +178,7 @@ impl ClusterClient {
     }
 
     /// Returns all settings of the cluster afterwards.
-    pub async fn change_settings(
+    pub(super) async fn change_settings(
         &self,
         values: SettingValues,
         is_automatic: bool,
@@ -198,17 +198,17 @@ impl ClusterClient {
         self.retry(what, None, change).await?.map_err(|reason| SetupError::Stalled { what, reason })
     }
 
-    pub async fn settings(&self) -> Result<SettingValues, SetupError> {
+    pub(super) async fn settings(&self) -> Result<SettingValues, SetupError> {
         self.change_settings(BTreeMap::new(), false).await
     }
 
     /// Sends later calls to these voters.
-    pub fn follow(&self, members: &[pb::Member]) {
+    pub(super) fn follow(&self, members: &[pb::Member]) {
         self.channel.set_endpoints(endpoints(&voter_urls(members)));
     }
 
     /// Returns `None` if authentication is on.
-    pub async fn count_keys(&self, service: &MemberService) -> Result<Option<u64>, SetupError> {
+    pub(super) async fn count_keys(&self, service: &MemberService) -> Result<Option<u64>, SetupError> {
         let all = pb::RangeRequest {
             key: vec![0].into(),
             range_end: vec![0].into(),
@@ -222,14 +222,14 @@ impl ClusterClient {
         self.retry("count the keys of the member that is here", Some(service), count).await
     }
 
-    pub async fn user_names(&self) -> Result<Vec<String>, SetupError> {
+    pub(crate) async fn user_names(&self) -> Result<Vec<String>, SetupError> {
         let list = async || AuthClient::new(self.channel.clone()).user_list(pb::AuthUserListRequest {}).await;
         Ok(self.retry("list the users", None, list).await?.into_inner().users)
     }
 
     /// Creates the user root, and enables authentication. Nobody learns root's password, but `user passwd` can replace
     /// it. A user without a password could never get one.
-    pub async fn enable_auth(&self) -> Result<(), SetupError> {
+    pub(super) async fn enable_auth(&self) -> Result<(), SetupError> {
         let root = || "root".to_owned();
         let password = format!("{:032x}", u128::from_le_bytes(random_secret()));
         let enable = async || {
@@ -247,7 +247,7 @@ impl ClusterClient {
         self.retry("turn authentication on", None, enable).await
     }
 
-    pub async fn set_peer_url(&self, id: u64, url: String) -> Result<(), SetupError> {
+    pub(crate) async fn set_peer_url(&self, id: u64, url: String) -> Result<(), SetupError> {
         let update = async || {
             self.cluster()
                 .member_update(pb::MemberUpdateRequest { id, peer_urls: vec![url.clone()] })
@@ -257,14 +257,14 @@ impl ClusterClient {
         self.retry("change the member's peer URL", None, update).await
     }
 
-    pub async fn add_learner(&self, url: String) -> Result<(), SetupError> {
+    pub(super) async fn add_learner(&self, url: String) -> Result<(), SetupError> {
         let request = pb::MemberAddRequest { peer_urls: vec![url], is_learner: true };
         let add =
             async || unless_done(self.cluster().member_add(request.clone()).await, errors::PEER_URL_EXIST);
         self.retry("add a learner", None, add).await
     }
 
-    pub async fn promote(&self, id: u64, service: &MemberService) -> Result<(), SetupError> {
+    pub(super) async fn promote(&self, id: u64, service: &MemberService) -> Result<(), SetupError> {
         let promote = async || {
             unless_done(
                 self.cluster().member_promote(pb::MemberPromoteRequest { id }).await,
@@ -275,18 +275,18 @@ impl ClusterClient {
     }
 
     /// Asks until a member answers.
-    pub async fn wait_for_status(&self) -> Result<pb::StatusResponse, SetupError> {
+    pub(crate) async fn wait_for_status(&self) -> Result<pb::StatusResponse, SetupError> {
         let status = async || MaintenanceClient::new(self.channel.clone()).status(pb::StatusRequest {}).await;
         Ok(self.retry("ask a member for its status", None, status).await?.into_inner())
     }
 
     /// Asks once.
-    pub async fn status(&self) -> Option<pb::StatusResponse> {
+    pub(super) async fn status(&self) -> Option<pb::StatusResponse> {
         let mut maintenance = MaintenanceClient::new(self.channel.clone());
         self.attempt(maintenance.status(pb::StatusRequest {})).await.ok().map(tonic::Response::into_inner)
     }
 }
 
-pub fn voter_urls(members: &[pb::Member]) -> Vec<String> {
+pub(crate) fn voter_urls(members: &[pb::Member]) -> Vec<String> {
     members.iter().filter(|member| !member.is_learner).flat_map(|member| member.client_urls.clone()).collect()
 }

@@ -25,18 +25,18 @@ const RETENTION: &str = "auto-compaction-retention";
 /// These would undo what `cairn join` does. With the second, each restart would split the member off its cluster.
 const MEMBERSHIP_KEYS: [&str; 2] = ["members-file", "force-new-cluster"];
 
-pub struct ConfigFile {
+pub(crate) struct ConfigFile {
     path: PathBuf,
     keys: Hash,
 }
 
-pub fn text(value: impl ToString) -> Yaml {
+pub(super) fn text(value: impl ToString) -> Yaml {
     Yaml::String(value.to_string())
 }
 
 impl ConfigFile {
     /// A missing file has no keys.
-    pub fn read(path: &Path) -> Result<ConfigFile, SetupError> {
+    pub(super) fn read(path: &Path) -> Result<ConfigFile, SetupError> {
         let bad = |reason: String| SetupError::Config { file: path.to_owned(), reason };
         let bytes = match fs::read(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -50,16 +50,16 @@ impl ConfigFile {
         })
     }
 
-    pub fn has(&self, key: &str) -> bool {
+    pub(super) fn has(&self, key: &str) -> bool {
         self.keys.contains_key(&text(key))
     }
 
-    pub fn get(&self, key: &str) -> Option<&Yaml> {
+    pub(super) fn get(&self, key: &str) -> Option<&Yaml> {
         self.keys.get(&text(key))
     }
 
     /// Returns a text or a number as the flag would get it.
-    pub fn scalar(&self, key: &str) -> Option<String> {
+    pub(super) fn scalar(&self, key: &str) -> Option<String> {
         match self.get(key)? {
             Yaml::String(text) | Yaml::Real(text) => Some(text.clone()),
             Yaml::Integer(number) => Some(number.to_string()),
@@ -67,31 +67,31 @@ impl ConfigFile {
         }
     }
 
-    pub fn remove(&mut self, key: &str) {
+    pub(super) fn remove(&mut self, key: &str) {
         self.keys.remove(&text(key));
     }
 
     /// Removes the retention that the package or an earlier version has written, which would override the cluster's.
-    pub fn leave_retention_to_cluster(&mut self) {
+    pub(crate) fn leave_retention_to_cluster(&mut self) {
         if self.scalar(RETENTION).as_deref() == Some(RETENTION_DEFAULT) {
             self.remove(RETENTION);
         }
     }
 
     /// Sets the retention for a cluster that has none of its own.
-    pub fn set_default_retention(&mut self) {
+    pub(crate) fn set_default_retention(&mut self) {
         self.set_default(RETENTION, text(RETENTION_DEFAULT));
     }
 
-    pub fn set(&mut self, key: &str, value: Yaml) {
+    pub(super) fn set(&mut self, key: &str, value: Yaml) {
         self.keys.replace(text(key), value);
     }
 
-    pub fn set_default(&mut self, key: &str, value: Yaml) {
+    pub(super) fn set_default(&mut self, key: &str, value: Yaml) {
         self.keys.entry(text(key)).or_insert(value);
     }
 
-    pub fn set_address(&mut self, member: &MemberAddress) {
+    pub(super) fn set_address(&mut self, member: &MemberAddress) {
         let is_loopback = member.host.parse().is_ok_and(|address: IpAddr| address.is_loopback());
         let listen = |port| {
             text(format_args!(
@@ -107,7 +107,7 @@ impl ConfigFile {
     }
 
     /// Sets the member's name, addresses and certificates.
-    pub fn secure(&mut self, member: &MemberAddress, pki: &PkiDir) {
+    pub(super) fn secure(&mut self, member: &MemberAddress, pki: &PkiDir) {
         self.set_address(member);
         for key in MEMBERSHIP_KEYS {
             self.remove(key);
@@ -131,7 +131,7 @@ impl ConfigFile {
         self.set_default("enable-console", Yaml::Boolean(true));
     }
 
-    pub fn write(&self) -> Result<(), SetupError> {
+    pub(super) fn write(&self) -> Result<(), SetupError> {
         let mut yaml = String::new();
         YamlEmitter::new(&mut yaml).dump(&Yaml::Hash(self.keys.clone())).expect("a string takes all");
         let text = format!("{HEADER}{}\n", yaml.trim_start_matches("---"));

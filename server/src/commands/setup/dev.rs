@@ -40,7 +40,7 @@ impl Drop for DevMember {
     }
 }
 
-pub async fn run(count: usize, is_json: bool) -> Result<(), SetupError> {
+pub(super) async fn run(count: usize, is_json: bool) -> Result<(), SetupError> {
     let signalled = signals::install().map_err(SetupError::io("handle signals"))?;
     let hung_up = Arc::new(Notify::new());
     let notify = hung_up.clone();
@@ -104,7 +104,7 @@ fn spawn(dir: &Path, count: usize) -> io::Result<Vec<DevMember>> {
 }
 
 /// Turns this process into a member that ends with `parent`. Returns only if that fails.
-pub fn become_member(parent: i32, arguments: &[String]) -> SetupError {
+pub(crate) fn become_member(parent: i32, arguments: &[String]) -> SetupError {
     let execute = || -> io::Result<io::Error> {
         set_parent_process_death_signal(Some(Signal::KILL))?;
         if Pid::as_raw(getppid()) != parent {

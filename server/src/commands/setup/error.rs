@@ -11,7 +11,7 @@ use std::{fmt::Display, io, path::PathBuf};
 const CONTINUES: &str = "Remove the cause, and run the same command again. It continues from here.";
 
 #[derive(Debug, thiserror::Error)]
-pub enum SetupError {
+pub(super) enum SetupError {
     #[error("cannot {what}: {source}")]
     Io { what: String, source: io::Error },
     #[error(transparent)]
@@ -205,7 +205,7 @@ pub enum SetupError {
 }
 
 impl SetupError {
-    pub fn io(what: impl Display) -> impl FnOnce(io::Error) -> SetupError {
+    pub(super) fn io(what: impl Display) -> impl FnOnce(io::Error) -> SetupError {
         move |source| SetupError::Io { what: what.to_string(), source }
     }
 }

@@ -9,13 +9,13 @@ use clap::{Args, Parser, value_parser};
 use rustls::pki_types::ServerName;
 use std::{path::PathBuf, time::Duration};
 
-pub const TOKEN_VARIABLE: &str = "CAIRN_JOIN_TOKEN";
-pub const DEV_MEMBER_COMMAND: &str = "dev-member";
-pub const BACKGROUND_MEMBER_COMMAND: &str = "background-member";
+pub(crate) const TOKEN_VARIABLE: &str = "CAIRN_JOIN_TOKEN";
+pub(crate) const DEV_MEMBER_COMMAND: &str = "dev-member";
+pub(crate) const BACKGROUND_MEMBER_COMMAND: &str = "background-member";
 
 #[derive(Parser)]
 #[command(name = "cairn", next_line_help = true)]
-pub enum SetupCommand {
+pub(crate) enum SetupCommand {
     /// Create a cluster on this machine, with TLS and authentication
     Init(Box<InitFlags>),
     /// Add this machine to a cluster that `cairn init` created
@@ -42,7 +42,7 @@ pub enum SetupCommand {
 }
 
 #[derive(Args)]
-pub struct MachineFlags {
+pub(super) struct MachineFlags {
     /// Keep the member's files here, and run it as a background process
     /// [default: the Debian package's service, or else ./cairn-member]
     #[arg(long, verbatim_doc_comment)]
@@ -56,7 +56,7 @@ pub struct MachineFlags {
 }
 
 #[derive(Args)]
-pub struct MemberFlags {
+pub(super) struct MemberFlags {
     /// The member's name [default: the host name]
     #[arg(long, value_parser = name)]
     pub name: Option<String>,
@@ -78,7 +78,7 @@ pub struct MemberFlags {
 }
 
 #[derive(Args)]
-pub struct InitFlags {
+pub(super) struct InitFlags {
     #[command(flatten)]
     pub member: MemberFlags,
     /// Secure the existing member in place, and keep its keys and users
@@ -99,7 +99,7 @@ pub struct InitFlags {
 
 #[derive(Args)]
 #[command(next_help_heading = "Restore or migrate")]
-pub struct SourceFlags {
+pub(super) struct SourceFlags {
     /// Start with data from one of these; add members with `cairn join`:
     /// - a backup: a file, a directory or s3://BUCKET/PREFIX
     /// - the data directories of the surviving members
@@ -135,12 +135,12 @@ fn with_values<'a>(flags: &[(&'static str, &'a Option<String>)]) -> Vec<(&'stati
 
 impl SourceFlags {
     /// Returns the flags that `cairnctl restore` takes, with their values.
-    pub fn of_backup(&self) -> Vec<(&'static str, &str)> {
+    pub(crate) fn of_backup(&self) -> Vec<(&'static str, &str)> {
         with_values(&[("to", &self.to), ("identity-file", &self.identity_file), ("line", &self.line)])
     }
 
     /// Returns the flags that `cairnctl migrate live` takes, with their values.
-    pub fn of_etcd(&self) -> Vec<(&'static str, &str)> {
+    pub(super) fn of_etcd(&self) -> Vec<(&'static str, &str)> {
         with_values(&[
             ("from-cacert", &self.from_cacert),
             ("from-cert", &self.from_cert),
@@ -151,7 +151,7 @@ impl SourceFlags {
 }
 
 #[derive(Args)]
-pub struct TokenFlags {
+pub(super) struct TokenFlags {
     #[command(flatten)]
     pub machine: MachineFlags,
     /// List the join tokens that this member has created
@@ -163,7 +163,7 @@ pub struct TokenFlags {
 }
 
 #[derive(Args)]
-pub struct JoinFlags {
+pub(super) struct JoinFlags {
     /// The member that created the token, as HOST or HOST:PEER_PORT
     #[arg(value_name = "ADDRESS")]
     pub server: String,
@@ -188,12 +188,12 @@ fn duration(text: &str) -> Result<Duration, &'static str> {
     time.filter(|time| time.as_secs() > 0).ok_or("write a time of at least a second, such as 30s, 15m or 90d")
 }
 
-pub fn name(text: &str) -> Result<String, &'static str> {
+pub(super) fn name(text: &str) -> Result<String, &'static str> {
     let is_name = !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
     is_name.then(|| text.to_owned()).ok_or("a name has letters, digits, `-`, `_` and `.`")
 }
 
-pub fn host(text: &str) -> Result<String, &'static str> {
+pub(super) fn host(text: &str) -> Result<String, &'static str> {
     let host = text.trim_matches(['[', ']']).trim_end_matches('.').to_ascii_lowercase();
     let is_any = host.parse().is_ok_and(|address: std::net::IpAddr| address.is_unspecified());
     let is_host = !is_any && ServerName::try_from(host.as_str()).is_ok();

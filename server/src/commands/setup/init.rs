@@ -49,7 +49,7 @@ struct Founder<'a> {
     earlier: Option<PkiSettings>,
 }
 
-pub async fn run(flags: &InitFlags) -> Result<(), SetupError> {
+pub(super) async fn run(flags: &InitFlags) -> Result<(), SetupError> {
     let source = Source::of(&flags.source)?;
     if (flags.copy || flags.replace) && matches!(source, Some(Source::RunningEtcd(_))) {
         return Err(SetupError::UnfitFlag(if flags.copy { "copy" } else { "replace" }));

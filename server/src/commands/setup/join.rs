@@ -28,7 +28,7 @@ use yaml_rust2::Yaml;
 /// A new member exits if another one is added while it starts. It then restarts with the new list.
 const STARTS_MAX: usize = 5;
 
-pub async fn run(flags: &JoinFlags) -> Result<(), SetupError> {
+pub(super) async fn run(flags: &JoinFlags) -> Result<(), SetupError> {
     let token = read_token(flags)?;
     let machine = Machine::find(&flags.member.machine)?;
     let _lock = machine.lock().await?;

@@ -40,13 +40,13 @@ use yaml_rust2::Yaml;
 const UNIT: &str = "/usr/lib/systemd/system/cairn.service";
 /// It exists while systemd runs the machine.
 const SYSTEMD: &str = "/run/systemd/system";
-pub const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
 /// A process that a killed command has just forked shares the command's lock until it calls `exec`.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The name of a store that is moved aside has the first free second from now on.
 const ARCHIVE_NAMES_MAX: usize = 1000;
 
-pub struct Machine {
+pub(super) struct Machine {
     pub service: MemberService,
     pub pki: PkiDir,
     pub config_file: PathBuf,
@@ -54,12 +54,12 @@ pub struct Machine {
 }
 
 /// Returns a dialer with the certificates that a member presents to its peers.
-pub fn peer_dialer(member: &DaemonOptions) -> Result<PeerDialer, SetupError> {
+pub(crate) fn peer_dialer(member: &DaemonOptions) -> Result<PeerDialer, SetupError> {
     Ok(PeerDialer { tls: member.dialled_tls.clone().map(DialTls::new).transpose()?.map(Arc::new) })
 }
 
 impl Machine {
-    pub fn find(flags: &MachineFlags) -> Result<Machine, SetupError> {
+    pub(super) fn find(flags: &MachineFlags) -> Result<Machine, SetupError> {
         if flags.dir.is_none() && Path::new(UNIT).exists() && Path::new(SYSTEMD).exists() {
             if !rustix::process::geteuid().is_root() {
                 return Err(SetupError::NeedsRoot);
@@ -80,7 +80,7 @@ impl Machine {
     }
 
     /// Keeps other commands away while the result lives.
-    pub async fn lock(&self) -> Result<File, SetupError> {
+    pub(super) async fn lock(&self) -> Result<File, SetupError> {
         let dir = self.config_file.parent().unwrap_or(&self.config_file);
         let file = DirBuilder::new().recursive(true).mode(0o700).create(dir).and_then(|()| File::open(dir));
         let file = file.map_err(SetupError::io(format_args!("make {}", dir.display())))?;
@@ -95,20 +95,20 @@ impl Machine {
     }
 
     /// Returns whether the config file is that of `init` or `join`.
-    pub fn is_set_up(&self) -> Result<bool, SetupError> {
+    pub(crate) fn is_set_up(&self) -> Result<bool, SetupError> {
         Ok(ConfigFile::read(&self.config_file)?.has("pki-dir") && self.pki.settings_if_any()?.is_some())
     }
 
-    pub fn has_secured_store(&self) -> Result<bool, SetupError> {
+    pub(crate) fn has_secured_store(&self) -> Result<bool, SetupError> {
         Ok(self.is_set_up()? && self.existing_member()?.is_some())
     }
 
     /// Returns the settings of the config file, if it names a member that has a store.
-    pub fn existing_member(&self) -> Result<Option<DaemonOptions>, SetupError> {
+    pub(crate) fn existing_member(&self) -> Result<Option<DaemonOptions>, SetupError> {
         Ok(self.config()?.filter(DaemonOptions::has_member))
     }
 
-    pub fn config(&self) -> Result<Option<DaemonOptions>, SetupError> {
+    pub(super) fn config(&self) -> Result<Option<DaemonOptions>, SetupError> {
         let bad = |reason: String| SetupError::Config { file: self.config_file.clone(), reason };
         if !self.config_file.exists() {
             return Ok(None);
@@ -127,14 +127,14 @@ impl Machine {
     }
 
     /// Returns the data directory that the member has, or will get.
-    pub fn data_dir(&self) -> Result<PathBuf, SetupError> {
+    pub(super) fn data_dir(&self) -> Result<PathBuf, SetupError> {
         let is_named = ConfigFile::read(&self.config_file)?.has("data-dir");
         let config = self.config()?.filter(|config| is_named || config.has_member());
         Ok(config.map_or(self.default_data_dir.clone(), |config| config.data_dir.clone()))
     }
 
     /// Returns the client URLs of the cluster as this machine knows them, its own last.
-    pub fn known_endpoints(&self) -> Result<Vec<String>, SetupError> {
+    pub(crate) fn known_endpoints(&self) -> Result<Vec<String>, SetupError> {
         let Some(settings) = self.pki.settings_if_any()? else { return Ok(Vec::new()) };
         let mut endpoints = self.pki.members().endpoints;
         if endpoints.is_empty() {
@@ -149,7 +149,11 @@ impl Machine {
     }
 
     /// Finds the member of this machine: by the id that it has recorded, or else by its address.
-    pub fn find_own<'m>(&self, members: &'m [pb::Member], address: &MemberAddress) -> Option<&'m pb::Member> {
+    pub(crate) fn find_own<'m>(
+        &self,
+        members: &'m [pb::Member],
+        address: &MemberAddress,
+    ) -> Option<&'m pb::Member> {
         let id = self.pki.members().member_id;
         if !id.is_empty() && self.has_secured_store().is_ok_and(|has_store| has_store) {
             return members.iter().find(|member| format!("{:x}", member.id) == id);
@@ -158,7 +162,7 @@ impl Machine {
     }
 
     /// Returns this member's name and advertised address. Its name cannot change once it is set up.
-    pub fn address(
+    pub(super) fn address(
         &self,
         flags: &MemberFlags,
         earlier: Option<&PkiSettings>,
@@ -176,7 +180,7 @@ impl Machine {
     }
 
     /// Refuses a flag whose value differs from this key of a member that is set up.
-    pub fn check_unchanged(
+    pub(super) fn check_unchanged(
         &self,
         flag: &'static str,
         key: &str,
@@ -190,7 +194,7 @@ impl Machine {
     }
 
     /// Refuses a member from before that belongs to a cluster, or that holds data which would not be kept.
-    pub async fn check_old_member(&self, keeps_data: bool) -> Result<(), SetupError> {
+    pub(crate) async fn check_old_member(&self, keeps_data: bool) -> Result<(), SetupError> {
         if self.is_set_up()? {
             return Ok(());
         }
@@ -251,7 +255,7 @@ impl Machine {
     }
 
     /// Stops the member, and refuses if a process that someone has started by hand still has its store.
-    pub async fn stop_member(&self) -> Result<(), SetupError> {
+    pub(crate) async fn stop_member(&self) -> Result<(), SetupError> {
         self.service.stop().await?;
         let data_dir = self.data_dir()?;
         let Ok(mark) = File::open(data_dir.join("member/CAIRN")) else { return Ok(()) };
@@ -266,7 +270,7 @@ impl Machine {
     }
 
     /// Stops a member from before, and moves its store aside unless it is kept.
-    pub async fn retire_old_member(&self, keeps_data: bool) -> Result<(), SetupError> {
+    pub(crate) async fn retire_old_member(&self, keeps_data: bool) -> Result<(), SetupError> {
         self.check_old_member(keeps_data).await?;
         self.service.enable()?;
         self.stop_member().await?;
@@ -274,7 +278,7 @@ impl Machine {
     }
 
     /// The member must not run.
-    pub fn archive_store(&self) -> Result<(), SetupError> {
+    pub(crate) fn archive_store(&self) -> Result<(), SetupError> {
         let data_dir = self.data_dir()?;
         if !data_dir.join("member").exists() {
             return Ok(());
@@ -290,7 +294,7 @@ impl Machine {
     }
 
     /// Keeps a copy of the CA, because the store that was moved aside is of little use to its clients without it.
-    pub fn archive_authority(&self) -> Result<(), SetupError> {
+    pub(crate) fn archive_authority(&self) -> Result<(), SetupError> {
         let authority = self.pki.authority_pem()?;
         let id = self.pki.authorities()?.remove(0).id;
         let archive = PkiDir(self.pki.file(&format!("before-{id}")));
@@ -305,7 +309,7 @@ impl Machine {
     }
 
     /// Removes the id of a member whose store is gone, so that it is not taken for that of the next one.
-    pub fn forget_member_id(&self) -> Result<(), SetupError> {
+    pub(crate) fn forget_member_id(&self) -> Result<(), SetupError> {
         let mut file = self.pki.members();
         if !file.member_id.is_empty() {
             file.member_id.clear();
@@ -315,7 +319,7 @@ impl Machine {
     }
 
     /// Returns the config file with the keys that `init` and `join` both set.
-    pub fn secured_config(
+    pub(crate) fn secured_config(
         &self,
         member: &MemberAddress,
         flags: &MemberFlags,

@@ -28,13 +28,13 @@ use std::{
 use tokio::time::timeout;
 
 /// Returns the members whose keys a restore has ended.
-pub fn recorded_members(registry: &Registry) -> FormerMembers {
+pub(super) fn recorded_members(registry: &Registry) -> FormerMembers {
     let urls = registry.authority.iter().flat_map(|authority| recorded_peer_urls(authority, &registry.keys));
     urls.map(|url| (url, FormerMember::OfInit)).collect()
 }
 
 /// Returns the members of a source that records no CA, as far as it names them.
-pub fn members_with_flags(source: &Source) -> FormerMembers {
+pub(crate) fn members_with_flags(source: &Source) -> FormerMembers {
     let members = match source {
         Source::Survivors(dirs) => dirs.iter().flat_map(|dir| stores::voters(dir)).collect(),
         Source::StoppedEtcd(dirs) => {
@@ -57,7 +57,7 @@ fn members_in_database(file: &Path) -> Vec<Member> {
 }
 
 /// Adds them to those of earlier restores on this machine, which may return too.
-pub fn remember(pki: &PkiDir, members: FormerMembers) -> Result<(), SetupError> {
+pub(super) fn remember(pki: &PkiDir, members: FormerMembers) -> Result<(), SetupError> {
     if members.is_empty() {
         return Ok(());
     }
@@ -66,12 +66,12 @@ pub fn remember(pki: &PkiDir, members: FormerMembers) -> Result<(), SetupError> 
     Ok(pki.write_json(FORMER_MEMBERS_FILE, &all)?)
 }
 
-pub fn forget(pki: &PkiDir) -> Result<(), SetupError> {
+pub(super) fn forget(pki: &PkiDir) -> Result<(), SetupError> {
     Ok(pki.remove(FORMER_MEMBERS_FILE)?)
 }
 
 /// This is no error, because earlier releases made their staging copies in this way.
-pub async fn warn_if_running(members: &FormerMembers) {
+pub(crate) async fn warn_if_running(members: &FormerMembers) {
     let open = join_all(members.keys().map(|url| first_open(vec![url.clone()]))).await;
     let open = Vec::from_iter(open.into_iter().flatten());
     if !open.is_empty() {
@@ -85,7 +85,7 @@ pub async fn warn_if_running(members: &FormerMembers) {
 }
 
 /// A cluster with etcd's flags has other certificates than this machine, so an open peer port counts as a running member.
-pub async fn check_stopped(survivors: &[PathBuf]) -> Result<(), SetupError> {
+pub(crate) async fn check_stopped(survivors: &[PathBuf]) -> Result<(), SetupError> {
     let is_of_flags = |dir: &&PathBuf| matches!(StoreIdentity::read(dir), Ok(Some(store)) if store.registry.authority.is_none());
     for dir in survivors.iter().filter(is_of_flags) {
         let voters = stores::voters(dir);
@@ -99,7 +99,7 @@ pub async fn check_stopped(survivors: &[PathBuf]) -> Result<(), SetupError> {
 }
 
 /// Returns whether the member here runs with etcd's flags, and most of several voters answer at their peer ports.
-pub async fn has_quorum_with_flags(machine: &Machine) -> Result<bool, SetupError> {
+pub(crate) async fn has_quorum_with_flags(machine: &Machine) -> Result<bool, SetupError> {
     let Some(old) = machine.existing_member()? else { return Ok(false) };
     if machine.is_set_up()? {
         return Ok(false);

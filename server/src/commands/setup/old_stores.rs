@@ -17,11 +17,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-pub struct OldStores(BTreeMap<PathBuf, StoreIdentity>);
+pub(super) struct OldStores(BTreeMap<PathBuf, StoreIdentity>);
 
 impl OldStores {
     /// Reads all stores in `data_dir`, whose member must be stopped, and those that were set aside in `survivors`.
-    pub fn read(data_dir: &Path, survivors: &[PathBuf]) -> OldStores {
+    pub(super) fn read(data_dir: &Path, survivors: &[PathBuf]) -> OldStores {
         let entries =
             |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
         let others = survivors.iter().filter(|dir| dir.canonicalize().ok() != data_dir.canonicalize().ok());
@@ -30,11 +30,11 @@ impl OldStores {
         OldStores(dirs.filter_map(|dir| read_most_of(&dir).map(|store| (dir, store))).collect())
     }
 
-    pub fn highest_revision(&self) -> u64 {
+    pub(super) fn highest_revision(&self) -> u64 {
         self.0.values().map(|store| store.revision).max().unwrap_or_default()
     }
 
-    pub fn rotations(&self) -> Rotations {
+    pub(crate) fn rotations(&self) -> Rotations {
         let mut rotations = Rotations::default();
         for authority in self.0.values().filter_map(|store| store.registry.authority.as_ref()) {
             let predecessors = rotations.finished.entry(authority.id.clone()).or_default();
@@ -46,14 +46,14 @@ impl OldStores {
     }
 
     /// The store with the highest revision comes last.
-    pub fn registries(&self) -> Vec<&Registry> {
+    pub(crate) fn registries(&self) -> Vec<&Registry> {
         let mut stores = Vec::from_iter(self.0.values());
         stores.sort_by_key(|store| store.revision);
         stores.into_iter().map(|store| &store.registry).collect()
     }
 
     /// The source ends at `revision`. Its cluster is 0 if it names none.
-    pub fn warn_of_later_writes(&self, cluster_id: u64, revision: u64) {
+    pub(crate) fn warn_of_later_writes(&self, cluster_id: u64, revision: u64) {
         let is_foreign = |store: &StoreIdentity| cluster_id != 0 && store.cluster_id != cluster_id;
         let is_written = |store: &StoreIdentity| (EMPTY_REVISION + 1..=revision).contains(&store.revision);
         for (dir, store) in self.0.iter().filter(|(_, store)| is_foreign(store) && is_written(store)) {

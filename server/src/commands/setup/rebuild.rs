@@ -41,7 +41,7 @@ const SALVAGE_REPORT: &str = "member/salvage.json";
 /// The second build has a known bump, so the third has the right one.
 const BUILDS_MAX: usize = 3;
 
-pub struct StoreRebuild<'a> {
+pub(crate) struct StoreRebuild<'a> {
     pub machine: &'a Machine,
     /// The result of [`Machine::lock`].
     pub lock: &'a File,
@@ -51,7 +51,7 @@ pub struct StoreRebuild<'a> {
 
 /// The store that the new cluster must have.
 #[derive(Serialize, Deserialize)]
-pub struct ExpectedStore {
+pub(crate) struct ExpectedStore {
     pub cluster_id: u64,
     /// The value of the setting `recovered-from`.
     pub origin: String,
@@ -71,20 +71,20 @@ struct BuiltStore {
     bump: u64,
 }
 
-pub fn expected_store(machine: &Machine) -> Option<ExpectedStore> {
+pub(crate) fn expected_store(machine: &Machine) -> Option<ExpectedStore> {
     serde_json::from_str(machine.pki.read(MARK_FILE).ok()?.split_once('\n')?.1).ok()
 }
 
-pub fn is_unfinished(machine: &Machine) -> bool {
+pub(super) fn is_unfinished(machine: &Machine) -> bool {
     machine.pki.file(MARK_FILE).exists()
 }
 
-pub fn finish(machine: &Machine) -> Result<(), SetupError> {
+pub(super) fn finish(machine: &Machine) -> Result<(), SetupError> {
     Ok(machine.pki.remove(MARK_FILE)?)
 }
 
 /// Removes what an interrupted restore has left on a machine that joins a cluster instead.
-pub fn abandon(machine: &Machine) -> Result<(), SetupError> {
+pub(super) fn abandon(machine: &Machine) -> Result<(), SetupError> {
     remove_stage(&machine.data_dir()?.join(STAGE_DIR))?;
     old_cluster::forget(&machine.pki)?;
     finish(machine)
@@ -111,7 +111,7 @@ impl StoreRebuild<'_> {
 
     /// Builds the new store beside the present one, and chooses its CA. Returns `None` if an earlier run has put it in
     /// place already.
-    pub async fn build(&self, member: &MemberAddress) -> Result<Option<CaChoice>, SetupError> {
+    pub(super) async fn build(&self, member: &MemberAddress) -> Result<Option<CaChoice>, SetupError> {
         let stage = self.stage()?;
         if self.has_mark() {
             let data_dir = self.machine.data_dir()?;
@@ -424,7 +424,7 @@ impl StoreRebuild<'_> {
     }
 
     /// Moves the present store aside, and the new one to its place.
-    pub fn install(&self) -> Result<(), SetupError> {
+    pub(super) fn install(&self) -> Result<(), SetupError> {
         let data_dir = self.machine.data_dir()?;
         let stage = self.stage()?;
         self.machine.archive_store()?;

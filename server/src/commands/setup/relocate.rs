@@ -24,7 +24,11 @@ use tokio::{net::TcpListener, time::timeout};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Leaves the member stopped, with a config file for its new address.
-pub async fn relocate(machine: &Machine, old: &MemberAddress, new: &MemberAddress) -> Result<(), SetupError> {
+pub(super) async fn relocate(
+    machine: &Machine,
+    old: &MemberAddress,
+    new: &MemberAddress,
+) -> Result<(), SetupError> {
     check_address(old, new).await?;
     eprintln!("Moving {} to {}.", new.name, new.peer_url());
     let endpoints = machine.known_endpoints()?;

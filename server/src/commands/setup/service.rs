@@ -20,7 +20,7 @@ use std::{
 };
 use tokio::time::{sleep, timeout};
 
-pub const CONFIG_FILE: &str = "cairn.yml";
+pub(super) const CONFIG_FILE: &str = "cairn.yml";
 const PID_FILE: &str = "member.pid";
 const LOG_FILE: &str = "member.log";
 const LOG_LINES: usize = 3;
@@ -28,14 +28,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub enum MemberService {
+pub(super) enum MemberService {
     Systemd,
     /// The directory has the config file, the log file and the PID file.
     Background(PathBuf),
 }
 
 /// Returns the output of a command that succeeds.
-pub fn output(command: &mut Command) -> io::Result<String> {
+pub(super) fn output(command: &mut Command) -> io::Result<String> {
     let output = command.output()?;
     if !output.status.success() {
         return Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim()));
@@ -47,14 +47,14 @@ fn systemctl(arguments: &[&str]) -> io::Result<String> {
     output(Command::new("systemctl").args(arguments).arg("cairn.service"))
 }
 
-pub fn log_tail(file: &Path) -> String {
+pub(super) fn log_tail(file: &Path) -> String {
     let text = fs::read_to_string(file).unwrap_or_else(|error| error.to_string());
     let lines = Vec::from_iter(text.lines());
     lines[lines.len().saturating_sub(LOG_LINES)..].join("\n")
 }
 
 impl MemberService {
-    pub fn is_running(&self) -> bool {
+    pub(super) fn is_running(&self) -> bool {
         match self {
             MemberService::Systemd => {
                 systemctl(&["show", "--value", "--property=MainPID"]).is_ok_and(|pid| pid != "0")
@@ -65,7 +65,7 @@ impl MemberService {
         }
     }
 
-    pub fn check_running(&self) -> Result<(), SetupError> {
+    pub(super) fn check_running(&self) -> Result<(), SetupError> {
         let log = match self {
             _ if self.is_running() => return Ok(()),
             MemberService::Systemd => {
@@ -80,7 +80,7 @@ impl MemberService {
     }
 
     /// Starts the member unless it runs. Does not wait until it is ready.
-    pub async fn start(&self) -> Result<(), SetupError> {
+    pub(super) async fn start(&self) -> Result<(), SetupError> {
         match self {
             _ if self.is_running() => Ok(()),
             MemberService::Systemd => {
@@ -96,7 +96,7 @@ impl MemberService {
     }
 
     /// Lets the member start at boot, where that is possible.
-    pub fn enable(&self) -> Result<(), SetupError> {
+    pub(super) fn enable(&self) -> Result<(), SetupError> {
         match self {
             MemberService::Systemd => {
                 systemctl(&["enable"]).map(drop).map_err(SetupError::io("enable cairn.service"))
@@ -105,7 +105,7 @@ impl MemberService {
         }
     }
 
-    pub async fn stop(&self) -> Result<(), SetupError> {
+    pub(super) async fn stop(&self) -> Result<(), SetupError> {
         let signalled = match self {
             MemberService::Systemd => systemctl(&["stop"]).map(drop),
             MemberService::Background(dir) => self.terminate(dir).await,
@@ -140,7 +140,7 @@ impl MemberService {
     }
 
     /// Returns a sentence for the operator.
-    pub fn describe(&self, command: &str) -> String {
+    pub(super) fn describe(&self, command: &str) -> String {
         match self {
             MemberService::Systemd => {
                 "It runs as cairn.service, with the settings in /etc/cairn/cairn.yml.".into()
@@ -172,7 +172,7 @@ fn spawn(dir: &Path) -> io::Result<()> {
 
 /// Turns this process into the member, and returns only an error. It writes its own process id, because the command that
 /// has spawned it may be killed at any moment.
-pub fn become_member(dir: &Path) -> io::Error {
+pub(crate) fn become_member(dir: &Path) -> io::Error {
     let written = fs::write(dir.join(PID_FILE), format!("{}\n", std::process::id()));
     match written.and_then(|()| std::env::current_exe()) {
         Ok(program) => Command::new(program).arg("--config-file").arg(dir.join(CONFIG_FILE)).exec(),

@@ -11,7 +11,7 @@ use cairn_member::{ClusterOrigin, ClusterSetting};
 use std::collections::BTreeMap;
 
 /// The package's config file has this too.
-pub const RETENTION_DEFAULT: &str = "8h";
+pub(crate) const RETENTION_DEFAULT: &str = "8h";
 /// A defragmentation and a snapshot from a peer each need room for one more copy of the store.
 const DISK_PARTS: u64 = 3;
 const QUOTA_BYTES_MIN: u64 = 100_000_000;
@@ -33,7 +33,7 @@ async fn measure(machine: &Machine, client: &ClusterClient) -> Result<(u64, u64)
 }
 
 /// Names the cluster after its first member, unless its source had a name, and records that source.
-pub async fn identify(
+pub(super) async fn identify(
     client: &ClusterClient,
     member_name: &str,
     origin: Option<String>,
@@ -59,7 +59,7 @@ pub async fn identify(
 }
 
 /// Gives the cluster the settings of its first member. Returns whether that must restart, because its file has changed.
-pub async fn found(machine: &Machine, client: &ClusterClient) -> Result<bool, SetupError> {
+pub(super) async fn found(machine: &Machine, client: &ClusterClient) -> Result<bool, SetupError> {
     let mut file = ConfigFile::read(&machine.config_file)?;
     let counts_revisions = file.scalar("auto-compaction-mode").as_deref() == Some("revision");
     let mut chosen = BTreeMap::new();
@@ -97,7 +97,7 @@ pub async fn found(machine: &Machine, client: &ClusterClient) -> Result<bool, Se
 }
 
 /// Lowers a quota that no operator has chosen, if the disk of a new member needs that.
-pub async fn fit_quota(machine: &Machine, client: &ClusterClient) -> Result<(), SetupError> {
+pub(crate) async fn fit_quota(machine: &Machine, client: &ClusterClient) -> Result<(), SetupError> {
     let name = ClusterSetting::Quota.name();
     let quota_of = |settings: BTreeMap<String, String>| settings.get(name)?.parse::<u64>().ok();
     let Some(before) = quota_of(client.settings().await?) else { return Ok(()) };

@@ -15,12 +15,12 @@ use std::{
 };
 
 /// A new store waits in this folder of the data directory until it replaces the present one.
-pub const STAGE_DIR: &str = "from-source";
+pub(crate) const STAGE_DIR: &str = "from-source";
 /// These keep the source's password out of the process list.
 const SOURCE_LOGIN_VARIABLES: [&str; 2] = ["ETCDCTL_FROM_USER", "ETCDCTL_FROM_PASSWORD"];
 
 #[derive(PartialEq, Debug)]
-pub enum Source {
+pub(super) enum Source {
     /// A file, a directory or a bucket.
     Backup(String),
     /// The data directories of members of Cairn.
@@ -32,7 +32,7 @@ pub enum Source {
 }
 
 /// Returns `cairnctl` from beside this binary, without the environment variables that name a cluster.
-pub fn cairnctl() -> Command {
+pub(super) fn cairnctl() -> Command {
     let beside = std::env::current_exe().map(|own| own.with_file_name("cairnctl"));
     let mut command = Command::new(beside.ok().filter(|beside| beside.exists()).unwrap_or("cairnctl".into()));
     let is_inherited = |name: &OsString| {
@@ -53,7 +53,7 @@ fn data_dir_at(path: &str) -> Option<PathBuf> {
 }
 
 impl Source {
-    pub fn of(flags: &SourceFlags) -> Result<Option<Source>, SetupError> {
+    pub(super) fn of(flags: &SourceFlags) -> Result<Option<Source>, SetupError> {
         let is_url = |word: &String| word.starts_with("http://") || word.starts_with("https://");
         let dirs = flags.from.iter().map(|word| data_dir_at(word)).collect::<Option<Vec<_>>>();
         let source = match (&flags.from[..], dirs) {
@@ -87,7 +87,7 @@ impl Source {
     }
 
     /// Returns the command that creates a data directory from this source. It lacks the flags of the new member.
-    pub fn builder(&self, flags: &SourceFlags, ca_dir: Option<&PkiDir>, bump: Option<u64>) -> Command {
+    pub(super) fn builder(&self, flags: &SourceFlags, ca_dir: Option<&PkiDir>, bump: Option<u64>) -> Command {
         let bump_flag = |revisions| format!("--bump-revision={revisions}");
         let mut command = cairnctl();
         match self {
@@ -109,13 +109,13 @@ impl Source {
     }
 
     /// Returns the places beside the data of survivors in which their CA may be.
-    pub fn ca_dirs_beside(&self) -> Vec<PkiDir> {
+    pub(crate) fn ca_dirs_beside(&self) -> Vec<PkiDir> {
         let Source::Survivors(dirs) = self else { return Vec::new() };
         let beside = dirs.iter().flat_map(|dir| [dir.with_file_name("pki"), dir.with_file_name("cairn-pki")]);
         beside.map(PkiDir).collect()
     }
 
-    pub fn has_dir(&self, dir: &Path) -> bool {
+    pub(crate) fn has_dir(&self, dir: &Path) -> bool {
         let (Source::Survivors(dirs) | Source::StoppedEtcd(dirs)) = self else { return false };
         dirs.iter().any(|own| own.canonicalize().ok() == dir.canonicalize().ok())
     }
@@ -127,6 +127,6 @@ fn is_of_etcd(dir: &Path) -> bool {
     dir.join("member/snap/db").exists() && !is_of_cairn
 }
 
-pub fn arguments(flags: &[(&str, &str)]) -> Vec<String> {
+pub(super) fn arguments(flags: &[(&str, &str)]) -> Vec<String> {
     flags.iter().map(|(name, value)| format!("--{name}={value}")).collect()
 }

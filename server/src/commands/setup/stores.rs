@@ -25,12 +25,12 @@ use serde_json::Value;
 use std::{error::Error, io, path::Path, sync::Arc};
 
 /// The revision of a store that no client has written to.
-pub const EMPTY_REVISION: u64 = 1;
+pub(crate) const EMPTY_REVISION: u64 = 1;
 /// The last entry of an origin that is a backup.
-pub const NO_ENTRY: (u64, u64) = (0, 0);
+pub(crate) const NO_ENTRY: (u64, u64) = (0, 0);
 
 /// What a store says about its cluster.
-pub struct StoreIdentity {
+pub(crate) struct StoreIdentity {
     /// 0 if the store has none yet.
     pub cluster_id: u64,
     pub revision: u64,
@@ -41,19 +41,19 @@ type ReadResult<T> = Result<T, Box<dyn Error>>;
 
 impl StoreIdentity {
     /// Reads the last checkpoint. Returns `None` if the data directory has no store. The member may run.
-    pub fn read(data_dir: &Path) -> Result<Option<StoreIdentity>, SetupError> {
+    pub(super) fn read(data_dir: &Path) -> Result<Option<StoreIdentity>, SetupError> {
         StoreIdentity::read_checkpoint(&data_dir.join("member"))
     }
 
     /// `dir` is the folder `member`, under any name.
-    pub fn read_checkpoint(dir: &Path) -> Result<Option<StoreIdentity>, SetupError> {
+    pub(crate) fn read_checkpoint(dir: &Path) -> Result<Option<StoreIdentity>, SetupError> {
         read_if_any(dir, |vfs| {
             StoreIdentity::decode(with_store(vfs, dir, SCHEMA, |store| read_metadata(store.view()))?)
         })
     }
 
     /// Like `read_checkpoint`, but applies the WAL of a stopped member in memory.
-    pub fn read_with_wal(dir: &Path) -> Result<Option<StoreIdentity>, SetupError> {
+    pub(crate) fn read_with_wal(dir: &Path) -> Result<Option<StoreIdentity>, SetupError> {
         read_if_any(dir, |vfs| {
             let store = Store::open(vfs, dir, SCHEMA)?;
             let meta = &store.slot().meta;
@@ -95,7 +95,7 @@ fn read_if_any(
 }
 
 /// Returns the voters that the last checkpoint of a store has.
-pub fn voters(data_dir: &Path) -> Vec<Member> {
+pub(super) fn voters(data_dir: &Path) -> Vec<Member> {
     let vfs: Arc<dyn Vfs> = Arc::new(StdVfs);
     let mut members = recorded_members(&vfs, &data_dir.join("member"));
     members.retain(|member| member.raft_attributes.as_ref().is_some_and(|raft| !raft.is_learner));
@@ -103,7 +103,7 @@ pub fn voters(data_dir: &Path) -> Vec<Member> {
 }
 
 /// Returns the cluster and the end of a stopped member, with its whole WAL applied.
-pub fn read_end(data_dir: &Path) -> Option<ClusterOrigin> {
+pub(super) fn read_end(data_dir: &Path) -> Option<ClusterOrigin> {
     let output = cairnctl().args(["recover", "--json"]).arg(data_dir).output().ok()?;
     let report: Value = serde_json::from_slice(&output.stdout).ok()?;
     let survivor = &report["survivors"][0];
@@ -113,7 +113,10 @@ pub fn read_end(data_dir: &Path) -> Option<ClusterOrigin> {
 }
 
 /// Returns a warning unless a cluster with this `origin` has all writes of a store with this `end`.
-pub fn lost_writes_warning(end: Option<ClusterOrigin>, origin: Option<ClusterOrigin>) -> Option<String> {
+pub(crate) fn lost_writes_warning(
+    end: Option<ClusterOrigin>,
+    origin: Option<ClusterOrigin>,
+) -> Option<String> {
     let Some(end) = end else {
         return Some(
             "that store is in use or unreadable, and may have writes that this cluster lacks.".to_owned(),

@@ -45,13 +45,13 @@ fn invitation(machine: &Machine, flags: &MachineFlags) -> Result<(String, Value)
     Ok((words, json!({"address": address, "token": token, "id": id, "ttl_s": flags.token_ttl.as_secs()})))
 }
 
-pub fn print_token(machine: &Machine, flags: &MachineFlags) -> Result<(), SetupError> {
+pub(crate) fn print_token(machine: &Machine, flags: &MachineFlags) -> Result<(), SetupError> {
     let (words, fields) = invitation(machine, flags)?;
     println!("{}", if flags.json { fields.to_string() } else { words });
     Ok(())
 }
 
-pub fn print(
+pub(super) fn print(
     machine: &Machine,
     list: &pb::MemberListResponse,
     flags: &MachineFlags,
@@ -101,7 +101,7 @@ fn describe_voters(voters: usize) -> String {
 }
 
 /// Returns the flags with which `cairnctl` is root.
-pub fn root_flags(pki: &PkiDir) -> [String; 3] {
+pub(crate) fn root_flags(pki: &PkiDir) -> [String; 3] {
     let files = [("cacert", "ca.pem"), ("cert", "root.pem"), ("key", "root.key")];
     files.map(|(flag, file)| format!("--{flag}={}", pki.file(file).display()))
 }

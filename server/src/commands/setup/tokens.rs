@@ -10,7 +10,7 @@ use cairn_host::security::pki::token::{JoinToken, TokenStatus};
 use cairn_insight::text::counted;
 use serde_json::json;
 
-pub fn run(flags: &TokenFlags) -> Result<(), SetupError> {
+pub(super) fn run(flags: &TokenFlags) -> Result<(), SetupError> {
     let machine = Machine::find(&flags.machine)?;
     machine.pki.settings_if_any()?.ok_or(SetupError::NotSetUp)?;
     let is_json = flags.machine.json;

@@ -14,7 +14,7 @@ use cairn_mvcc::{SCHEMA, Store};
 use std::{error::Error, io, path::Path};
 
 /// Returns the registry that the store in `stage` now has. `held_ids` are the CAs of the new cluster.
-pub fn inherit(
+pub(super) fn inherit(
     stage: &Path,
     restored: &Registry,
     old_stores: &OldStores,
@@ -36,7 +36,7 @@ pub fn inherit(
 }
 
 /// Call this if the first store of a cluster has no record of the CA in `pki`.
-pub fn warn_of_unrecorded(pki: &PkiDir) {
+pub(crate) fn warn_of_unrecorded(pki: &PkiDir) {
     if pki.has_authority() && !pki.file(NEW_MARK_FILE).exists() {
         eprintln!(
             "Warning: the new cluster has no record of the certificates that this CA has\n\

@@ -17,7 +17,7 @@ use tracing::warn;
 
 /// Why the members cannot be found, or cannot bootstrap a cluster.
 #[derive(Debug, thiserror::Error)]
-pub enum DiscoveryError {
+pub(crate) enum DiscoveryError {
     #[error("{0}")]
     Srv(#[from] srv::SrvError),
     #[error("{0}")]

@@ -24,7 +24,7 @@ use tracing::{info, warn};
 
 /// Why this member cannot register.
 #[derive(Debug, thiserror::Error)]
-pub enum ServiceError {
+pub(crate) enum ServiceError {
     #[error("discovery: size key not found: put the number of members at {0}")]
     SizeNotFound(String),
     #[error("discovery: size key is bad: {value:?} at {key} is not a number of members")]

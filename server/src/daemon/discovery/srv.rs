@@ -21,7 +21,7 @@ use tracing::{info, warn};
 
 /// Why DNS gives no list of members.
 #[derive(Debug, thiserror::Error)]
-pub enum SrvError {
+pub(crate) enum SrvError {
     #[error("--discovery-srv={domain}: {why}: DNS must have SRV records for the members' peer URLs")]
     Lookup { domain: String, why: String },
     #[error("bootstrap at {found} from DNS for {service} has scheme mismatch with expected peer {announced}")]

@@ -91,7 +91,7 @@ impl GrpcMetrics {
     }
 
     /// Counts one call of a client of this version.
-    pub fn client_request(&self, unary: bool, version: Option<&str>) {
+    pub(crate) fn client_request(&self, unary: bool, version: Option<&str>) {
         let index = usize::from(!unary);
         let Some(version) = version.filter(|version| is_version(version)) else {
             return self.unversioned[index].add(1);

@@ -21,8 +21,9 @@ pub(crate) use clients::render_clients;
 pub use damage::reexec_variable;
 pub use grpc::GrpcMetrics;
 pub(crate) use limits::render_limits;
-pub use process::{descriptor_limit, descriptors_used};
-pub use traffic::{StreamApi, TrafficMetrics, WatchSent};
+pub(crate) use process::{descriptor_limit, descriptors_used};
+pub use traffic::TrafficMetrics;
+pub(crate) use traffic::{StreamApi, WatchSent};
 pub use values::{Counter, Gauge, Histogram, OutcomeHistograms};
 
 pub use grpc::CODES;
@@ -103,7 +104,7 @@ pub struct Metrics {
 
 /// The connections for which a certificate is used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum CertificateRole {
+pub(crate) enum CertificateRole {
     Client,
     Peer,
     /// Connections to other members, if they use another certificate than the listeners.
@@ -111,7 +112,7 @@ pub enum CertificateRole {
 }
 
 impl CertificateRole {
-    pub const ALL: [CertificateRole; 3] =
+    pub(crate) const ALL: [CertificateRole; 3] =
         [CertificateRole::Client, CertificateRole::Peer, CertificateRole::Dialled];
 
     pub(crate) fn is_used_by(self, options: &DaemonOptions) -> bool {
@@ -122,7 +123,7 @@ impl CertificateRole {
         }
     }
 
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             CertificateRole::Client => "client",
             CertificateRole::Peer => "peer",
@@ -409,7 +410,7 @@ impl Metrics {
 }
 
 /// Returns the row for a kind of request in the table of request latencies.
-pub fn request_row(kind: RequestKind) -> usize {
+pub(crate) fn request_row(kind: RequestKind) -> usize {
     match kind {
         RequestKind::Range => 0,
         RequestKind::ReadonlyTxn => 1,

@@ -12,13 +12,13 @@ use std::fs;
 use tracing::debug;
 
 /// The soft limit of open files; `None` if it is unlimited.
-pub fn descriptor_limit() -> Option<u64> {
+pub(crate) fn descriptor_limit() -> Option<u64> {
     getrlimit(Resource::Nofile).current
 }
 
 /// The number of open files now.
 #[allow(clippy::disallowed_methods, reason = "/proc is in memory")]
-pub fn descriptors_used() -> Option<u64> {
+pub(crate) fn descriptors_used() -> Option<u64> {
     // Reading the directory opens one more file, which does not count.
     Some((fs::read_dir("/proc/self/fd").ok()?.count() as u64).saturating_sub(1))
 }
@@ -28,7 +28,7 @@ fn readable<T>(read: ProcResult<T>) -> Option<T> {
     read.inspect_err(|error| debug!(%error, "cannot read a metric of the process")).ok()
 }
 
-pub fn render(text: &mut MetricsText) {
+pub(super) fn render(text: &mut MetricsText) {
     if let Some(limit) = descriptor_limit() {
         text.gauge("os_fd_limit", "The limit of open files.", limit);
         text.gauge("process_max_fds", "The limit of open files.", limit);

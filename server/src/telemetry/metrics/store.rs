@@ -8,7 +8,7 @@ use cairn_common::syntax::MetricsText;
 use cairn_engine::LockKind;
 use cairn_member::MemberStatus;
 
-pub fn render(text: &mut MetricsText, status: &MemberStatus) {
+pub(super) fn render(text: &mut MetricsText, status: &MemberStatus) {
     let stats = &status.store;
     let held = stats.used_bytes + stats.pinned_bytes + stats.overlay_bytes;
     for (name, help, bytes) in [

@@ -27,14 +27,14 @@ const OF_PEERS: [(&str, &str, &str); 3] = [
 
 /// The streams whose failures are counted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum StreamApi {
+pub(crate) enum StreamApi {
     Watch,
     KeepAlive,
 }
 
 /// What a response of a watch stream carries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum WatchSent {
+pub(crate) enum WatchSent {
     Control,
     Progress,
     Events(usize),
@@ -82,11 +82,11 @@ impl Default for TrafficMetrics {
 }
 
 impl TrafficMetrics {
-    pub fn request_ended(&self, spent: StageTimes) {
+    pub(crate) fn request_ended(&self, spent: StageTimes) {
         spent.iter().for_each(|(stage, time)| self.stage_seconds[stage as usize].observe(time.as_secs_f64()));
     }
 
-    pub fn watch_sent(&self, sent: WatchSent, seconds: f64) {
+    pub(crate) fn watch_sent(&self, sent: WatchSent, seconds: f64) {
         match sent {
             WatchSent::Control => self.control_seconds.observe(seconds),
             WatchSent::Progress => self.progress_seconds.observe(seconds),

@@ -46,11 +46,11 @@ pub(crate) struct OptionalGauge(AtomicI64);
 impl OptionalGauge {
     const NONE: i64 = i64::MIN;
 
-    pub fn set(&self, value: Option<i64>) {
+    pub(crate) fn set(&self, value: Option<i64>) {
         self.0.store(value.unwrap_or(Self::NONE), Relaxed);
     }
 
-    pub fn get(&self) -> Option<i64> {
+    pub(crate) fn get(&self) -> Option<i64> {
         Some(self.0.load(Relaxed)).filter(|value| *value != Self::NONE)
     }
 }
@@ -78,7 +78,7 @@ impl Histogram {
     }
 
     /// Makes `count` bounds, beginning with `first`, each twice the one before.
-    pub fn doubling((first, count): (f64, usize)) -> Histogram {
+    pub(crate) fn doubling((first, count): (f64, usize)) -> Histogram {
         Self::new((0..count).map(|i| first * f64::from(1u32 << i)))
     }
 
@@ -98,7 +98,7 @@ impl Histogram {
     }
 
     /// Returns each bound with the number of values at or below it.
-    pub fn cumulative(&self) -> impl Iterator<Item = (f64, u64)> {
+    pub(crate) fn cumulative(&self) -> impl Iterator<Item = (f64, u64)> {
         let mut below = 0;
         let bounds = self.bounds.iter().copied().chain([f64::INFINITY]);
         bounds.zip(&self.counts).map(move |(bound, count)| {

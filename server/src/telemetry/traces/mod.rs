@@ -39,7 +39,7 @@ const ATTEMPTS_MAX: u32 = 5;
 const PAUSE: Duration = Duration::from_millis(200);
 const EXPORT_LIMIT: Duration = Duration::from_secs(10);
 
-pub struct Tracer {
+pub(crate) struct Tracer {
     rate: u64,
     queue: mpsc::Sender<otlp::Span>,
     /// Signals the task to send the rest. The task holds the receiver until it ends.
@@ -48,14 +48,14 @@ pub struct Tracer {
 
 /// The span of a call under way.
 #[derive(Clone)]
-pub struct CallSpan {
+pub(crate) struct CallSpan {
     span: otlp::Span,
     queue: mpsc::Sender<otlp::Span>,
 }
 
 impl Tracer {
     /// Starts the task that sends spans, on the current runtime.
-    pub fn start(settings: &TracingConfig) -> Tracer {
+    pub(crate) fn start(settings: &TracingConfig) -> Tracer {
         let (queue, queued) = mpsc::channel(QUEUED_MAX);
         let (stopping, stop) = watch::channel(());
         tokio::spawn(export(settings.clone(), queued, stop));
@@ -63,13 +63,18 @@ impl Tracer {
     }
 
     /// Takes no more spans, and waits until those in the queue are sent.
-    pub async fn flush(&self) {
+    pub(crate) async fn flush(&self) {
         self.stopping.send_replace(());
         self.stopping.closed().await;
     }
 
     /// Begins a span if the call is sampled. A caller that sends `traceparent` decides that itself.
-    pub fn begin(&self, method: &Method, traceparent: Option<&[u8]>, remote: &str) -> Option<Box<CallSpan>> {
+    pub(crate) fn begin(
+        &self,
+        method: &Method,
+        traceparent: Option<&[u8]>,
+        remote: &str,
+    ) -> Option<Box<CallSpan>> {
         let random = || getrandom::u64().ok();
         let (trace_id, parent_span_id) = match parent_in(traceparent) {
             Some((trace, parent, true)) => (trace.to_be_bytes().to_vec(), parent.to_be_bytes().to_vec()),
@@ -99,14 +104,14 @@ impl Tracer {
 }
 
 impl CallSpan {
-    pub fn add_stages(&mut self, spent: StageTimes) {
+    pub(crate) fn add_stages(&mut self, spent: StageTimes) {
         for (stage, time) in spent.iter() {
             let key = format!("cairn.stage.{}_seconds", stage.name());
             self.span.attributes.push(Attribute::new(&key, Value::Float(time.as_secs_f64())));
         }
     }
 
-    pub fn end(mut self, code: u32) {
+    pub(crate) fn end(mut self, code: u32) {
         use Code::{DataLoss, DeadlineExceeded, Internal, Unavailable, Unimplemented, Unknown};
         self.span.end_ns = now_ns();
         self.span.attributes.push(Attribute::new("rpc.grpc.status_code", Value::Whole(code.into())));

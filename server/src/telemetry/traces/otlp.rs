@@ -7,14 +7,14 @@
 
 use prost::{Message, Oneof};
 
-pub const EXPORT: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
+pub(crate) const EXPORT: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
 /// The kind of a span that serves a call.
-pub const SERVER: i32 = 2;
+pub(super) const SERVER: i32 = 2;
 /// The status of a span that failed.
-pub const ERROR: i32 = 2;
+pub(super) const ERROR: i32 = 2;
 
 #[derive(Clone, Message)]
-pub struct ExportRequest {
+pub(crate) struct ExportRequest {
     #[prost(message, required, tag = "1")]
     of_resource: ResourceSpans,
 }
@@ -40,7 +40,7 @@ struct ScopeSpans {
 }
 
 #[derive(Clone, Message)]
-pub struct Span {
+pub(super) struct Span {
     #[prost(bytes, tag = "1")]
     pub trace_id: Vec<u8>,
     #[prost(bytes, tag = "2")]
@@ -62,13 +62,13 @@ pub struct Span {
 }
 
 #[derive(Clone, Message)]
-pub struct SpanStatus {
+pub(super) struct SpanStatus {
     #[prost(int32, tag = "3")]
     pub code: i32,
 }
 
 #[derive(Clone, Message)]
-pub struct Attribute {
+pub(super) struct Attribute {
     #[prost(string, tag = "1")]
     key: String,
     #[prost(message, required, tag = "2")]
@@ -82,7 +82,7 @@ struct AnyValue {
 }
 
 #[derive(Clone, Oneof)]
-pub enum Value {
+pub(super) enum Value {
     #[prost(string, tag = "1")]
     Text(String),
     #[prost(int64, tag = "3")]
@@ -92,7 +92,7 @@ pub enum Value {
 }
 
 impl ExportRequest {
-    pub fn new(attributes: Vec<Attribute>, spans: Vec<Span>) -> ExportRequest {
+    pub(super) fn new(attributes: Vec<Attribute>, spans: Vec<Span>) -> ExportRequest {
         ExportRequest {
             of_resource: ResourceSpans { resource: Resource { attributes }, of_scope: ScopeSpans { spans } },
         }
@@ -100,11 +100,11 @@ impl ExportRequest {
 }
 
 impl Attribute {
-    pub fn new(key: &str, value: Value) -> Attribute {
+    pub(super) fn new(key: &str, value: Value) -> Attribute {
         Attribute { key: key.to_owned(), value: AnyValue { value: Some(value) } }
     }
 
-    pub fn text((key, text): (&str, &str)) -> Attribute {
+    pub(super) fn text((key, text): (&str, &str)) -> Attribute {
         Attribute::new(key, Value::Text(text.to_owned()))
     }
 }

@@ -19,7 +19,7 @@ use tokio::{
 };
 
 /// The announced size of an unfinished request. Its last byte never comes.
-pub const REQUEST_BYTES: usize = 1_000_000;
+pub(crate) const REQUEST_BYTES: usize = 1_000_000;
 const SOCKET_BYTES: u32 = 32 << 10;
 /// What a client of HTTP/2 takes of each response.
 const WINDOW_BYTES: u32 = 256;
@@ -29,7 +29,7 @@ static UNFINISHED: LazyLock<Bytes> =
     LazyLock::new(|| format!("{{\"key\":\"{}", "A".repeat(REQUEST_BYTES - 9)).into());
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Protocol {
+pub(crate) enum Protocol {
     Grpc,
     JsonOverHttp2,
     JsonOverHttp1,
@@ -37,13 +37,13 @@ pub enum Protocol {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Greed {
+pub(crate) enum Greed {
     Unfinished,
     Unread,
 }
 
 #[derive(Clone)]
-pub struct Call {
+pub(crate) struct Call {
     path: String,
     /// The length of the request, and all of it that is sent.
     len: usize,
@@ -53,7 +53,7 @@ pub struct Call {
 
 impl Protocol {
     /// Returns `None` if the protocol does not have the method.
-    pub fn call(self, method: &Method, greed: Greed) -> Option<Call> {
+    pub(crate) fn call(self, method: &Method, greed: Greed) -> Option<Call> {
         let path = match self {
             Protocol::Grpc => method.path.to_owned(),
             Protocol::WebSocket if method.kind == MethodKind::Unary => return None,
@@ -74,12 +74,12 @@ impl Protocol {
         Some(Call { path, len: head.len() + len, parts: vec![head.into(), content], greed })
     }
 
-    pub fn has_streams(self) -> bool {
+    pub(crate) fn has_streams(self) -> bool {
         matches!(self, Protocol::Grpc | Protocol::JsonOverHttp2)
     }
 
     /// Makes the calls, and keeps them open until the result is dropped. With streams they share `connections`.
-    pub async fn flood(self, address: &str, calls: &[Call], connections: usize) -> JoinSet<()> {
+    pub(crate) async fn flood(self, address: &str, calls: &[Call], connections: usize) -> JoinSet<()> {
         let (mut tasks, connections) =
             (JoinSet::new(), if self.has_streams() { connections } else { calls.len() });
         for first in 0..connections {
@@ -99,7 +99,7 @@ impl Protocol {
 }
 
 /// Connects from an address of the loopback.
-pub async fn connect(address: &str, from: [u8; 4], buffer_bytes: Option<u32>) -> TcpStream {
+pub(crate) async fn connect(address: &str, from: [u8; 4], buffer_bytes: Option<u32>) -> TcpStream {
     let socket = TcpSocket::new_v4().expect("a socket");
     if let Some(bytes) = buffer_bytes {
         socket.set_recv_buffer_size(bytes).and(socket.set_send_buffer_size(bytes)).expect("set");

@@ -27,7 +27,7 @@ static FILES: LazyLock<FileDescriptorSet> =
     LazyLock::new(|| FileDescriptorSet::decode(cairn_proto::DESCRIPTOR_SET).expect("descriptors"));
 
 /// Stores 8 MB of values below `g/`, and gives a lease 1 MB of keys.
-pub async fn store_data(member: &Daemon) {
+pub(crate) async fn store_data(member: &Daemon) {
     member.lease().await.lease_grant(pb::LeaseGrantRequest { id: LEASE, ttl: 3600 }).await.expect("granted");
     let mut kv = member.kv().await;
     for number in 0..8 {
@@ -40,19 +40,19 @@ pub async fn store_data(member: &Daemon) {
 
 /// One request in both forms.
 #[derive(Default)]
-pub struct Request {
+pub(crate) struct Request {
     pub wire: Vec<u8>,
     pub json: Map<String, Value>,
 }
 
 /// A method without a descriptor gets an empty request.
-pub fn request_for(method: &Method) -> Request {
+pub(crate) fn request_for(method: &Method) -> Request {
     let is_write = method.route == ExecutionPath::Raft;
     message_of(method, method.request).map_or_else(Request::default, |message| build(message, is_write, 0))
 }
 
 /// Returns true if a response has keys or values, or if no descriptor says that it has none.
-pub fn may_answer_much(method: &Method) -> bool {
+pub(crate) fn may_answer_much(method: &Method) -> bool {
     message_of(method, method.response).is_none_or(|message| has_bytes(message, 0))
 }
 

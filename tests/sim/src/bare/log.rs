@@ -68,14 +68,14 @@ impl LogContent {
 
 impl MemLog {
     /// Makes a log whose first entries are durable.
-    pub fn new(entries: &[LogEntry], promise: Promise) -> MemLog {
+    pub(super) fn new(entries: &[LogEntry], promise: Promise) -> MemLog {
         let mut content = LogContent::default();
         content.append(entries, Some(promise));
         MemLog::with_content(content)
     }
 
     /// Makes an empty log after `base`, with an earlier promise.
-    pub fn after(base: (u64, u64), promise: Promise) -> MemLog {
+    pub(super) fn after(base: (u64, u64), promise: Promise) -> MemLog {
         MemLog::with_content(LogContent { base, promise, ..LogContent::default() })
     }
 
@@ -96,13 +96,13 @@ impl MemLog {
     }
 
     /// Makes everything durable, and returns the number of the newest batch.
-    pub fn sync(&self) -> u64 {
+    pub(super) fn sync(&self) -> u64 {
         let batch = self.newest_batch();
         self.sync_up_to(batch);
         batch
     }
 
-    pub fn sync_up_to(&self, batch: u64) {
+    pub(super) fn sync_up_to(&self, batch: u64) {
         let MemLogState { durable, pending, batches, .. } = &mut *self.inner();
         let later = (*batches - batch) as usize;
         for (entries, promise) in pending.drain(..pending.len() - later) {
@@ -110,12 +110,12 @@ impl MemLog {
         }
     }
 
-    pub fn newest_batch(&self) -> u64 {
+    pub(super) fn newest_batch(&self) -> u64 {
         self.inner().batches
     }
 
     /// Returns the log as it is after a crash.
-    pub fn crashed(&self, rng: &mut SplitMix) -> MemLog {
+    pub(super) fn crashed(&self, rng: &mut SplitMix) -> MemLog {
         let inner = self.inner();
         let mut surviving = inner.durable.clone();
         let count = rng.below(inner.pending.len() as u64 + 1) as usize;
@@ -126,26 +126,26 @@ impl MemLog {
     }
 
     /// Returns whether some appends are not synced.
-    pub fn is_behind(&self) -> bool {
+    pub(super) fn is_behind(&self) -> bool {
         !self.inner().pending.is_empty()
     }
 
-    pub fn promise(&self) -> Promise {
+    pub(super) fn promise(&self) -> Promise {
         self.inner().seen.promise
     }
 
     /// Returns the index of the last entry that is certainly durable.
-    pub fn durable_last(&self) -> u64 {
+    pub(super) fn durable_last(&self) -> u64 {
         self.inner().durable.last()
     }
 
-    pub fn durable_term(&self, index: u64) -> Option<u64> {
+    pub(super) fn durable_term(&self, index: u64) -> Option<u64> {
         let inner = self.inner();
         if index < inner.durable.base.0 { Some(u64::MAX) } else { inner.durable.term(index) }
     }
 
     /// Drops all entries up to `index`, which must be durable.
-    pub fn forget(&self, index: u64) {
+    pub(super) fn forget(&self, index: u64) {
         let mut inner = self.inner();
         let MemLogState { seen, durable, .. } = &mut *inner;
         for content in [seen, durable] {

@@ -117,23 +117,23 @@ impl Host {
     }
 
     /// Makes a host for one of the first members.
-    pub fn founder(at: usize, founders: usize) -> Host {
+    pub(super) fn founder(at: usize, founders: usize) -> Host {
         let others = (0..founders).filter(|other| *other != at).map(urls).collect();
         Host::new(MemberId::at_bootstrap(&urls(at), TOKEN), urls(at), StartMode::New { others })
     }
 
     /// Returns whether neither store nor log are damaged, and the machine is not lost.
-    pub fn is_whole(&self) -> bool {
+    pub(super) fn is_whole(&self) -> bool {
         !self.rotten && !self.lost && !rot::is_quarantined(self) && !logs::has_rotten_log(self)
     }
 
     /// Makes the member start like a newly added one without data.
-    pub fn rejoin(&mut self, cluster_id: ClusterId) {
+    pub(super) fn rejoin(&mut self, cluster_id: ClusterId) {
         self.start = StartMode::Join { member_id: MemberId(self.id), cluster_id };
     }
 
     /// Makes a host for a member that was added to a running cluster.
-    pub fn joining(id: u64, peer_urls: Vec<String>, cluster_id: ClusterId) -> Host {
+    pub(super) fn joining(id: u64, peer_urls: Vec<String>, cluster_id: ClusterId) -> Host {
         let member_id = MemberId(id);
         Host::new(member_id, peer_urls, StartMode::Join { member_id, cluster_id })
     }

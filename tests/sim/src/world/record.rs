@@ -47,7 +47,7 @@ pub(super) struct LeaderTenure {
 
 impl AppliedEntry {
     /// Returns whether this is the same entry.
-    pub fn is(&self, entry: &LogEntry) -> bool {
+    pub(super) fn is(&self, entry: &LogEntry) -> bool {
         (self.term, self.digest) == (entry.term, raft::digest(entry.term, &entry.data))
     }
 }

@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, fs::File, os::unix::fs::FileExt as _};
 const CACHE_BYTES_MAX: u64 = 512 << 20;
 
 #[derive(Default)]
-pub struct ObjectCache {
+pub(crate) struct ObjectCache {
     /// `None` if nothing is kept.
     file: Option<File>,
     file_bytes: u64,
@@ -22,18 +22,18 @@ pub struct ObjectCache {
 }
 
 impl ObjectCache {
-    pub fn in_temporary_file() -> ObjectCache {
+    pub(crate) fn in_temporary_file() -> ObjectCache {
         ObjectCache { file: tempfile::tempfile().ok(), ..ObjectCache::default() }
     }
 
-    pub fn get(&self, id: ObjectId) -> Option<Bytes> {
+    pub(super) fn get(&self, id: ObjectId) -> Option<Bytes> {
         let (offset, length) = *self.places.get(&id)?;
         let mut object = vec![0; length];
         self.file.as_ref()?.read_exact_at(&mut object, offset).ok()?;
         Some(object.into())
     }
 
-    pub fn insert(&mut self, id: ObjectId, object: &[u8]) {
+    pub(super) fn insert(&mut self, id: ObjectId, object: &[u8]) {
         let Some(file) = &self.file else { return };
         let end = self.file_bytes + object.len() as u64;
         if end > CACHE_BYTES_MAX || self.places.contains_key(&id) {

@@ -19,7 +19,7 @@ const GROUP_BYTES: u64 = 4 << 20;
 
 /// Segments, and the name of their joined object.
 #[derive(PartialEq, Debug)]
-pub struct Group {
+pub(crate) struct Group {
     pub joined: SegmentId,
     pub segments: Vec<SegmentId>,
     bytes: u64,
@@ -59,7 +59,7 @@ impl Run {
 }
 
 /// Returns each joined object whose segments are still there, with those segments.
-pub fn needless_segments(line: &LineCatalog) -> Vec<(SegmentId, Vec<SegmentId>)> {
+pub(crate) fn needless_segments(line: &LineCatalog) -> Vec<(SegmentId, Vec<SegmentId>)> {
     let covered = |joined: SegmentId| {
         let first = SegmentId { to: joined.from, from: Position::default(), writer: 0 };
         let near = line.segments.range(first..).map(|(segment, _)| *segment);
@@ -72,7 +72,7 @@ pub fn needless_segments(line: &LineCatalog) -> Vec<(SegmentId, Vec<SegmentId>)>
 }
 
 /// Returns the groups of at most `count` segments that cannot grow any further. The timeline has no redundant segments.
-pub fn groups(line: &LineCatalog, count: usize) -> Vec<Group> {
+pub(crate) fn groups(line: &LineCatalog, count: usize) -> Vec<Group> {
     let mut groups = Vec::new();
     let mut runs: BTreeMap<u32, Run> = BTreeMap::new();
     for (&segment, &bytes) in &line.segments {

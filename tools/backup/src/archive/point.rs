@@ -22,7 +22,7 @@ use std::{
 const UNKNOWN_LEASE_TTL_S: i64 = 60;
 
 /// Returns the change in a record, or `None` if the record has none.
-pub fn decode_change(record: &ChangeRecord) -> Option<StoredChange<'_>> {
+pub(crate) fn decode_change(record: &ChangeRecord) -> Option<StoredChange<'_>> {
     let kv = KvRef::decode(&record.pair).filter(|kv| !kv.key.is_empty())?;
     Some(StoredChange { revision: Revision::new(kv.modified, record.sub), delete: record.is_deletion, kv })
 }

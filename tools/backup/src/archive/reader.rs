@@ -85,7 +85,7 @@ pub(super) enum Target {
 }
 
 impl Target {
-    pub fn is_before(self, at: Position) -> bool {
+    pub(super) fn is_before(self, at: Position) -> bool {
         match self {
             Target::Newest(_) => false,
             Target::Revision(revision) => at.revision > revision,
@@ -104,7 +104,7 @@ impl Target {
     }
 
     /// Returns the route of the newest base that leads to the target.
-    pub fn route_in(self, objects: &LineCatalog) -> Option<Route> {
+    pub(crate) fn route_in(self, objects: &LineCatalog) -> Option<Route> {
         let bases = objects.whole_bases().rev().filter(|(base, _)| !self.is_before(base.at));
         bases.map(|(base, parts)| objects.route(base, parts)).find(|route| self.is_reached_by(route.end))
     }

@@ -33,7 +33,7 @@ use tokio::{sync::mpsc, task::spawn_blocking};
 
 const OBJECTS_WAITING_MAX: usize = 2;
 /// By default a restore skips a whole number of these revisions.
-pub const BUMP_STEP: NonZeroU64 = NonZeroU64::new(1_000_000_000).expect("it is not zero");
+pub(crate) const BUMP_STEP: NonZeroU64 = NonZeroU64::new(1_000_000_000).expect("it is not zero");
 
 /// What a rebuilt store has.
 pub struct RebuiltPoint {

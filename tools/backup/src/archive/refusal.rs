@@ -20,7 +20,7 @@ use crate::{
 };
 use futures_util::TryStreamExt as _;
 
-pub async fn no_single_line(
+pub(crate) async fn no_single_line(
     storage: &BackupStorage,
     wanted: Option<LineId>,
     lines: &[(LineId, LineCatalog)],

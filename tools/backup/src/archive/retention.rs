@@ -41,7 +41,7 @@ pub struct ThinningPolicy {
 
 impl ThinningPolicy {
     /// Returns the bases up to the one with which the window begins, the oldest first.
-    pub fn old_bases(self, line: &LineCatalog) -> Vec<BaseId> {
+    pub(crate) fn old_bases(self, line: &LineCatalog) -> Vec<BaseId> {
         if self.window.is_zero() {
             return Vec::new();
         }

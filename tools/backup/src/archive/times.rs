@@ -27,13 +27,13 @@ use cairn_insight::{
 use std::ops::Range;
 
 /// The times of two writers, or of two members, may differ by this much without a step of a clock.
-pub const CLOCK_SKEW_MS_MAX: i64 = 5_000;
+pub(crate) const CLOCK_SKEW_MS_MAX: i64 = 5_000;
 /// A clock that is set ahead looks like a long pause of the backup. It has not shown the times in between.
 const PAUSE_MS_MAX: i64 = 3_600_000;
 
 /// The two neighbouring positions of a timeline between which the clock has passed a second.
 #[derive(Clone, Copy, Debug)]
-pub struct TimeBracket {
+pub(crate) struct TimeBracket {
     pub second: i64,
     pub before: Position,
     pub after: Position,
@@ -44,7 +44,7 @@ pub struct TimeBracket {
 }
 
 /// Returns each place where the clock has risen over `second`, in order.
-pub fn time_brackets(line: &LineCatalog, second: i64) -> Vec<TimeBracket> {
+pub(crate) fn time_brackets(line: &LineCatalog, second: i64) -> Vec<TimeBracket> {
     let time_ms = second.saturating_mul(1000);
     let positions = timed_positions(line);
     let runs =
@@ -63,7 +63,7 @@ pub fn time_brackets(line: &LineCatalog, second: i64) -> Vec<TimeBracket> {
 }
 
 /// Returns the one place where the clock has shown `second`, or `None` if the timeline does not reach that time.
-pub fn find_bracket(line: &LineCatalog, second: i64) -> Result<Option<TimeBracket>> {
+pub(crate) fn find_bracket(line: &LineCatalog, second: i64) -> Result<Option<TimeBracket>> {
     let mut brackets = time_brackets(line, second);
     if brackets.iter().any(|bracket| bracket.was_seen(line)) {
         brackets.retain(|bracket| bracket.was_seen(line));
@@ -105,7 +105,7 @@ impl TimeBracket {
 
     /// Refuses a time that the clock may have leapt over here, if a step back shows that it has passed that time
     /// elsewhere too.
-    pub fn check_leap(&self, line: &LineCatalog, steps: &[ClockStep]) -> Result {
+    pub(crate) fn check_leap(&self, line: &LineCatalog, steps: &[ClockStep]) -> Result {
         let passes_later =
             |step: &ClockStep| step.after_second < self.second && step.revision >= self.before.revision;
         let passed_before =
@@ -123,11 +123,11 @@ impl TimeBracket {
     }
 
     /// Returns the revision at which the clock went back after the time, if it did.
-    pub fn later_step(&self) -> Option<i64> {
+    pub(crate) fn later_step(&self) -> Option<i64> {
         self.until.map(|at| at.revision)
     }
 
-    pub fn limit(&self) -> TimeLimit {
+    pub(super) fn limit(&self) -> TimeLimit {
         let first = self.since.map_or(0, |at| at.index + 1);
         let last = self.until.map_or(u64::MAX, |at| at.index);
         TimeLimit { time_ms: self.second * 1000, indexes: first..=last }
@@ -135,7 +135,7 @@ impl TimeBracket {
 }
 
 /// The search in one route.
-pub struct TimeSearch<'r> {
+pub(crate) struct TimeSearch<'r> {
     route: &'r Route,
     bracket: TimeBracket,
     /// The places of the segments between two steps back of the clock.
@@ -148,7 +148,7 @@ pub struct TimeSearch<'r> {
 }
 
 impl<'r> TimeSearch<'r> {
-    pub fn new(route: &'r Route, bracket: TimeBracket) -> TimeSearch<'r> {
+    pub(super) fn new(route: &'r Route, bracket: TimeBracket) -> TimeSearch<'r> {
         let count_up_to = |at: Position| route.segments.iter().take_while(|segment| segment.to <= at).count();
         let run_start = bracket.since.map_or(0, count_up_to);
         let run_end = bracket.until.map_or(route.segments.len(), count_up_to);
@@ -167,11 +167,11 @@ impl<'r> TimeSearch<'r> {
     }
 
     /// Returns the segments that [`TimeSearch::note`] must get next, in this order.
-    pub fn segments(&self) -> &'r [SegmentId] {
+    pub(super) fn segments(&self) -> &'r [SegmentId] {
         &self.route.segments[self.window.clone()]
     }
 
-    pub fn note(&mut self, header: &ObjectHeader, content: ObjectContent) {
+    pub(super) fn note(&mut self, header: &ObjectHeader, content: ObjectContent) {
         let written = header.last.and_then(|last| last.second);
         self.has_earlier_write |= written.is_some_and(|written| written < self.bracket.second);
         for mark in content.batches.into_iter().flat_map(|batch| batch.marks) {
@@ -194,12 +194,12 @@ impl<'r> TimeSearch<'r> {
     }
 
     /// Returns whether the segments have shown a write before the time.
-    pub fn has_earlier_write(&self) -> bool {
+    pub(crate) fn has_earlier_write(&self) -> bool {
         self.has_earlier_write || self.marks.first().is_some_and(|mark| mark.second < self.bracket.second)
     }
 
     /// Widens the window on each side that has no mark yet. Returns false if it is wide enough.
-    pub fn widen(&mut self) -> bool {
+    pub(super) fn widen(&mut self) -> bool {
         let Range { mut start, mut end } = self.window;
         let second = self.bracket.second;
         let step = self.window.len().max(1);
@@ -225,7 +225,7 @@ impl<'r> TimeSearch<'r> {
     }
 
     /// Returns the revision, once the window is wide enough. It may lie before the route's base.
-    pub fn revision(&self) -> Result<i64> {
+    pub(super) fn revision(&self) -> Result<i64> {
         let second = self.bracket.second;
         let earliest = self.revision_before(self.window.start);
         let newest = self.revision_before(self.window.end);

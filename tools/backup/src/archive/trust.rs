@@ -32,7 +32,7 @@ pub(super) struct RestoredTrust {
 }
 
 impl RestoredTrust {
-    pub async fn read(reader: &BackupReader, point: &RestorePoint) -> Result<RestoredTrust> {
+    pub(super) async fn read(reader: &BackupReader, point: &RestorePoint) -> Result<RestoredTrust> {
         let mut newest_registry = None;
         let mut newest_authority = None;
         let mut is_in_doubt = reader.has_later_line || !reaches_end(reader);

@@ -11,7 +11,7 @@ use std::os::unix::fs::FileExt;
 use cairn_engine::snapshot::is_backup;
 
 /// How many first bytes decide the format.
-pub const HEAD_BYTES: usize = 8192;
+pub(super) const HEAD_BYTES: usize = 8192;
 
 /// The mark that bbolt, etcd's store, writes into each of its first two pages, after the page header.
 const BBOLT_MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
@@ -93,7 +93,7 @@ impl FileFormat {
     }
 
     /// Takes the first [`HEAD_BYTES`] of a file, or all of a shorter one.
-    pub fn of_head(head: &[u8]) -> FileFormat {
+    pub(crate) fn of_head(head: &[u8]) -> FileFormat {
         let has = |at: usize, mark: &[u8]| head.get(at..).is_some_and(|rest| rest.starts_with(mark));
         // One of the two pages may be damaged, so either mark is enough.
         let is_bbolt = [0, BBOLT_PAGE_BYTES].iter().any(|page| has(page + BBOLT_MAGIC_AT, &BBOLT_MAGIC));

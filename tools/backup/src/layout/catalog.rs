@@ -74,7 +74,7 @@ impl Catalog {
 
 impl BaseObjects {
     /// Returns the first part that the end counts, and that is not there.
-    pub fn missing_part(&self) -> Option<u32> {
+    pub(crate) fn missing_part(&self) -> Option<u32> {
         (1..=self.end?).find(|number| !self.parts.contains(number))
     }
 }
@@ -113,7 +113,7 @@ impl LineCatalog {
     }
 
     /// Forgets all that one run of the command has written.
-    pub fn remove_writer(&mut self, writer: u32) {
+    pub(crate) fn remove_writer(&mut self, writer: u32) {
         self.segments.retain(|segment, _| segment.writer != writer);
         self.bases.retain(|base, _| base.writer != writer);
     }
@@ -136,7 +136,7 @@ impl LineCatalog {
     }
 
     /// Returns the bases that have all their objects, the oldest first, each with the number of its parts.
-    pub fn whole_bases(&self) -> impl DoubleEndedIterator<Item = (BaseId, u32)> {
+    pub(crate) fn whole_bases(&self) -> impl DoubleEndedIterator<Item = (BaseId, u32)> {
         let whole = self.bases.iter().filter(|(_, objects)| objects.missing_part().is_none());
         whole.filter_map(|(base, objects)| Some((*base, objects.end?)))
     }

@@ -116,14 +116,14 @@ pub struct ClusterHistory {
 
 impl ClusterHistory {
     /// Returns false if the name of the timeline shows that it has another history.
-    pub fn may_own(self, line: LineId) -> bool {
+    pub(crate) fn may_own(self, line: LineId) -> bool {
         let has_other_name =
             |id| line.is_named() && (id == 0 || line != LineId::of_history(self.cluster_id, id));
         line.cluster_id == self.cluster_id && !self.history_id.is_some_and(has_other_name)
     }
 
     /// Returns false if objects with this id are from another history. Objects without an id have 0.
-    pub fn may_have_written(self, history_id: u64) -> bool {
+    pub(crate) fn may_have_written(self, history_id: u64) -> bool {
         history_id == 0 || self.history_id.is_none_or(|own| own == history_id)
     }
 }

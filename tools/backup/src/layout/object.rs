@@ -30,7 +30,7 @@ const RECIPIENT_CHARS_MAX: usize = 62;
 /// The fastest level. A base competes with the members for the processor if they share a machine.
 const ZSTD_LEVEL: i32 = 1;
 /// A writer ends an object with the revision that takes its content past this size.
-pub const CONTENT_BYTES: usize = 8 << 20;
+pub(crate) const CONTENT_BYTES: usize = 8 << 20;
 /// A part ends with the pair that takes it past [`CONTENT_BYTES`], and no request has a pair of this size. A segment
 /// has whole revisions, and so no such bound.
 const PART_BYTES_MAX: u64 = 1 << 30;
@@ -40,7 +40,7 @@ const BATCH_BYTES_MAX: u64 = 512 << 20;
 pub const HEAD_BYTES: usize = 64 << 10;
 /// Work on an object up to this size holds up nothing else.
 pub(crate) const SMALL_BYTES_MAX: usize = 64 << 10;
-pub const OBJECT_BYTES_MIN: u64 = (MAGIC.len() + CHECKSUM_BYTES) as u64;
+pub(crate) const OBJECT_BYTES_MIN: u64 = (MAGIC.len() + CHECKSUM_BYTES) as u64;
 /// The keys on the wire of the two fields of [`ObjectContent`].
 const BATCH_KEY: u64 = 0x0a;
 const COMPACTED_PARTS_KEY: u64 = 0x10;
@@ -148,12 +148,12 @@ impl ObjectEncoder {
         Ok(encoder)
     }
 
-    pub fn encrypts(&self) -> bool {
+    pub(crate) fn encrypts(&self) -> bool {
         !self.recipients.is_empty()
     }
 
     /// Returns whether the same keys read this object and those of this encoder.
-    pub fn has_recipients_of(&self, header: &ObjectHeader) -> bool {
+    pub(crate) fn has_recipients_of(&self, header: &ObjectHeader) -> bool {
         BTreeSet::from_iter(self.recipients.iter().map(|(name, _)| name))
             == BTreeSet::from_iter(&header.recipients)
     }
@@ -234,7 +234,7 @@ pub(crate) fn join(name: ObjectName, segments: &[Bytes], last: ObjectHeader) -> 
 }
 
 /// Returns how many bytes of an object are enough to check it, by its first [`HEAD_BYTES`].
-pub fn bytes_to_read(name: ObjectName, head: &[u8]) -> u64 {
+pub(crate) fn bytes_to_read(name: ObjectName, head: &[u8]) -> u64 {
     let Some(mut rest) = head.strip_prefix(MAGIC) else { return 0 };
     match ObjectHeader::decode_length_delimited(&mut rest) {
         Ok(header) if excess(name, &header).is_none() => {

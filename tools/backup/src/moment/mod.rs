@@ -149,7 +149,7 @@ pub fn unknown_time(unknown: UnknownTime, second: i64) -> BackupError {
         .and_line(NAME_A_REVISION)
 }
 
-pub fn zoned(second: i64) -> ZonedDateTime {
+pub(crate) fn zoned(second: i64) -> ZonedDateTime {
     Timestamp::from_second(second).unwrap_or_default().to_zoned_datetime(TimeZone::system())
 }
 

@@ -38,7 +38,7 @@ const UPLOAD_BYTES_PER_S_MIN: u64 = 16 << 10;
 /// The name of each timeline begins with one of these.
 const HEX_DIGITS: &str = "0123456789abcdef";
 
-pub struct Bucket {
+pub(super) struct Bucket {
     store: AmazonS3,
     builder: AmazonS3Builder,
     /// For a bucket with Object Lock, once it has asked for checksums. Some other servers refuse them.
@@ -52,7 +52,7 @@ pub struct Bucket {
 
 impl Bucket {
     /// Opens `BUCKET/PREFIX`.
-    pub fn open(place: &str) -> Result<Bucket> {
+    pub(super) fn open(place: &str) -> Result<Bucket> {
         let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
         let prefix = Path::parse(prefix).map_err(|error| BackupError::usage(error.to_string()))?.to_string();
         if bucket.is_empty() {

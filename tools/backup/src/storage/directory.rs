@@ -31,12 +31,12 @@ const UNFINISHED: char = '#';
 const FOLDER_DEPTH_MAX: usize = 3;
 
 #[derive(Clone)]
-pub struct Directory {
+pub(super) struct Directory {
     root: PathBuf,
 }
 
 impl Directory {
-    pub fn open(root: &Path, creates: bool) -> io::Result<Directory> {
+    pub(super) fn open(root: &Path, creates: bool) -> io::Result<Directory> {
         if creates {
             make_folder(&std::path::absolute(root)?)?;
         }

@@ -115,7 +115,7 @@ impl BackupStorage {
         self.list(ListRange::default()).await
     }
 
-    pub async fn list_line(&self, line: LineId) -> Result<LineCatalog> {
+    pub(crate) async fn list_line(&self, line: LineId) -> Result<LineCatalog> {
         let mut catalog = self.list(ListRange { folder: format!("{line}/"), ..ListRange::default() }).await?;
         Ok(catalog.lines.remove(&line).unwrap_or_default())
     }
@@ -128,7 +128,7 @@ impl BackupStorage {
 
     /// Lists the newest segments of a timeline, which probably ends near `revision`. The work does not grow with its
     /// age.
-    pub async fn list_end(&self, line: LineId, revision: i64) -> Result<LineCatalog> {
+    pub(crate) async fn list_end(&self, line: LineId, revision: i64) -> Result<LineCatalog> {
         let folder = format!("{line}/changes/");
         let mut distance: i64 = 1;
         loop {

@@ -43,7 +43,7 @@ const METADATA_MODE: &str = "AWS_EC2_METADATA_SERVICE_ENDPOINT_MODE";
 /// A profile has them under the same names in lower case.
 const CREDENTIALS: [&str; 3] = [KEY_ID, "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
 
-pub struct S3Settings {
+pub(crate) struct S3Settings {
     pub builder: AmazonS3Builder,
     /// If not, the client asks the container or the machine for some.
     pub has_credentials: bool,
@@ -51,7 +51,7 @@ pub struct S3Settings {
 }
 
 impl S3Settings {
-    pub fn load() -> Result<S3Settings> {
+    pub(super) fn load() -> Result<S3Settings> {
         let variables =
             env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
         let mut settings = settings_among(variables);

@@ -19,7 +19,11 @@ use std::{path::Path, sync::Arc, time::Duration};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// `is_plain` says that the endpoint has no TLS.
-pub fn apply(builder: AmazonS3Builder, bundle: Option<&Path>, is_plain: bool) -> Result<AmazonS3Builder> {
+pub(super) fn apply(
+    builder: AmazonS3Builder,
+    bundle: Option<&Path>,
+    is_plain: bool,
+) -> Result<AmazonS3Builder> {
     let key = AmazonS3ConfigKey::Client;
     if builder
         .get_config_value(&key(ClientConfigKey::AllowInvalidCertificates))

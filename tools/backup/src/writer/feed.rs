@@ -36,7 +36,7 @@ const HEARTBEAT: Duration = Duration::from_secs(60);
 const ITEM_BYTES: usize = 512;
 
 /// The changes of one response, or of the responses that one revision needs.
-pub struct FeedItem<'b> {
+pub(crate) struct FeedItem<'b> {
     /// Empty if nothing has changed.
     pub batches: Vec<ChangeBatch>,
     pub to: Position,
@@ -48,7 +48,7 @@ pub struct FeedItem<'b> {
 
 impl FeedItem<'_> {
     /// Returns whether it begins with all leases, users and roles, and so follows any index.
-    pub fn has_whole_state(&self) -> bool {
+    pub(crate) fn has_whole_state(&self) -> bool {
         let state = self.batches.first().and_then(|batch| batch.state.as_ref());
         state.is_some_and(|state| state.has_all_leases && state.access.is_some())
     }

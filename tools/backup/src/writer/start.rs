@@ -58,7 +58,7 @@ fn history_of(response: &ChangesResponse) -> ClusterHistory {
 }
 
 impl SavedEnd {
-    pub fn continuity(&self, line: LineId, response: &ChangesResponse) -> Continuity {
+    pub(super) fn continuity(&self, line: LineId, response: &ChangesResponse) -> Continuity {
         let cluster = history_of(response);
         if cluster.cluster_id != line.cluster_id || !cluster.may_have_written(self.history_id) {
             return Continuity::OtherHistory;

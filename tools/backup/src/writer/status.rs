@@ -112,19 +112,19 @@ pub(super) struct BackupStatus {
 }
 
 impl BackupStatus {
-    pub fn new(on_event: EventHandler) -> BackupStatus {
+    pub(super) fn new(on_event: EventHandler) -> BackupStatus {
         BackupStatus { on_event, progress: watch::Sender::default() }
     }
 
-    pub fn subscribe(&self) -> watch::Receiver<BackupProgress> {
+    pub(super) fn subscribe(&self) -> watch::Receiver<BackupProgress> {
         self.progress.subscribe()
     }
 
-    pub fn chain(&self) -> ChainProgress {
+    pub(super) fn chain(&self) -> ChainProgress {
         self.progress.borrow().chain
     }
 
-    pub async fn wait_for(&self, is_reached: impl Fn(&ChainProgress) -> bool) {
+    pub(super) async fn wait_for(&self, is_reached: impl Fn(&ChainProgress) -> bool) {
         let mut progress = self.subscribe();
         progress.wait_for(|progress| is_reached(&progress.chain)).await.expect("this has the sender");
     }
@@ -138,11 +138,11 @@ impl BackupStatus {
         });
     }
 
-    pub fn confirm(&self, at: Position) {
+    pub(super) fn confirm(&self, at: Position) {
         self.change_chain(|chain| chain.confirmed = at);
     }
 
-    pub fn note_segment(&self, to: Position, bytes: u64) {
+    pub(crate) fn note_segment(&self, to: Position, bytes: u64) {
         self.change_chain(|chain| {
             chain.saved = Some(to);
             chain.confirmed = to;
@@ -150,7 +150,7 @@ impl BackupStatus {
         });
     }
 
-    pub fn facts(&self, target: String) -> BackupFacts {
+    pub(super) fn facts(&self, target: String) -> BackupFacts {
         let progress = self.progress.borrow();
         let error = progress.trouble().unwrap_or_default().to_owned();
         BackupFacts {
@@ -162,17 +162,17 @@ impl BackupStatus {
         }
     }
 
-    pub fn report(&self, event: BackupEvent<'_>) -> Result {
+    pub(super) fn report(&self, event: BackupEvent<'_>) -> Result {
         (self.on_event)(event)
     }
 
-    pub fn begin_chain(&self, line: LineId, revision: i64) -> Result {
+    pub(crate) fn begin_chain(&self, line: LineId, revision: i64) -> Result {
         self.change_chain(|chain| *chain = ChainProgress::default());
         self.report(BackupEvent::Following { line, revision })
     }
 
     /// Notes what a listing has shown.
-    pub fn set_base(&self, base: Option<Position>) -> Result {
+    pub(crate) fn set_base(&self, base: Option<Position>) -> Result {
         let before = self.chain().base;
         self.change_chain(|chain| chain.base = base);
         match (before, base) {
@@ -188,23 +188,23 @@ impl BackupStatus {
         }
     }
 
-    pub fn report_base(&self, at: Position, bytes: u64) -> Result {
+    pub(crate) fn report_base(&self, at: Position, bytes: u64) -> Result {
         self.change_chain(|chain| chain.base = Some(at));
         self.report(BackupEvent::BaseSaved { at, bytes })
     }
 
-    pub fn report_gap(&self, after: i64, until: i64) -> Result {
+    pub(super) fn report_gap(&self, after: i64, until: i64) -> Result {
         self.progress.send_modify(|progress| progress.gaps += 1);
         self.report(BackupEvent::CompactionGap { after, until })
     }
 
-    pub fn report_new_line(&self, line: LineId) -> Result {
+    pub(crate) fn report_new_line(&self, line: LineId) -> Result {
         self.progress.send_modify(|progress| progress.point = Position::default());
         self.report(BackupEvent::NewLine(line))
     }
 
     /// Records how the last attempt of a part has ended. `None` means that it has succeeded.
-    pub fn set_error(&self, part: Trouble, error: Option<&BackupError>) -> Result {
+    pub(crate) fn set_error(&self, part: Trouble, error: Option<&BackupError>) -> Result {
         let before = self.progress.borrow().errors.get(&part).cloned();
         let Some(error) = error else {
             if before.is_none() {

@@ -64,7 +64,7 @@ pub(super) struct LineKeeper<'b> {
 }
 
 impl<'b> LineKeeper<'b> {
-    pub fn new(backup: &'b BackupWriter, start: &ChainStart) -> LineKeeper<'b> {
+    pub(super) fn new(backup: &'b BackupWriter, start: &ChainStart) -> LineKeeper<'b> {
         LineKeeper {
             backup,
             line: start.line,
@@ -77,7 +77,7 @@ impl<'b> LineKeeper<'b> {
     }
 
     /// Ends only if the output cannot be written.
-    pub async fn run(mut self) -> Result {
+    pub(super) async fn run(mut self) -> Result {
         let status = &self.backup.status;
         self.wait_for_first_segment().await?;
         let mut pause = RETRY_PAUSE_MIN;
@@ -225,7 +225,7 @@ impl<'b> LineKeeper<'b> {
     }
 
     /// Returns the header and the size of an object, or `None` if it is gone or damaged.
-    pub async fn read_checked(&mut self, id: ObjectId) -> Result<Option<(ObjectHeader, usize)>> {
+    pub(crate) async fn read_checked(&mut self, id: ObjectId) -> Result<Option<(ObjectHeader, usize)>> {
         let name = ObjectName(self.line, id);
         let Some(object) = self.backup.storage.get(name).await? else { return Ok(None) };
         let bytes = object.len();
@@ -236,7 +236,7 @@ impl<'b> LineKeeper<'b> {
         }
     }
 
-    pub fn note_damage(&mut self, id: ObjectId, fault: &ObjectFault) -> Result {
+    pub(crate) fn note_damage(&mut self, id: ObjectId, fault: &ObjectFault) -> Result {
         let is_new = self.damaged.insert(id);
         if !is_new {
             return Ok(());

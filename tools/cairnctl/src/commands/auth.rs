@@ -45,13 +45,13 @@ macro_rules! command {
     };
 }
 
-pub const AUTH: &[CommandSpec] = &[
+pub(super) const AUTH: &[CommandSpec] = &[
     command!("enable", "", "Enables authentication", enable),
     command!("disable", "", "Disables authentication", disable),
     command!("status", "", "Returns authentication status", status),
 ];
 
-pub const USER: &[CommandSpec] = &[
+pub(super) const USER: &[CommandSpec] = &[
     command!(
         "add",
         "<user name or user:password> [options]",
@@ -80,7 +80,7 @@ pub const USER: &[CommandSpec] = &[
     command!("revoke-role", "<user name> <role name>", "Revokes a role from a user", user_revoke),
 ];
 
-pub const ROLE: &[CommandSpec] = &[
+pub(super) const ROLE: &[CommandSpec] = &[
     command!("add", "<role name>", "Adds a new role", role_add),
     command!("delete", "<role name>", "Deletes a role", role_delete),
     command!("get", "<role name>", "Gets detailed information of a role", role_get),

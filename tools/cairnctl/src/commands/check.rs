@@ -34,7 +34,7 @@ const fn flags(prefix: &'static str) -> [FlagSpec; 4] {
     ]
 }
 
-pub const COMMANDS: &[CommandSpec] = &[
+pub(super) const COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "perf",
         arguments: "[options]",

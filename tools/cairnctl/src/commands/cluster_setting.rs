@@ -22,7 +22,7 @@ use cairn_insight::{
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
-pub const COMMANDS: &[CommandSpec] = &[
+pub(super) const COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "list",
         arguments: "",

@@ -20,9 +20,9 @@ use cairn_proto::{etcdserverpb::RangeRequest, keys::end_of_prefix};
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 
-pub const HIDDEN: &str = "__complete";
+pub(crate) const HIDDEN: &str = "__complete";
 
-pub const COMMAND: CommandSpec = CommandSpec {
+pub(super) const COMMAND: CommandSpec = CommandSpec {
     name: "completion",
     arguments: "bash|zsh|fish|powershell",
     about: "Prints a shell completion script for commands, flags and keys",
@@ -74,7 +74,7 @@ fn script(call: &Invocation) -> Outcome {
 }
 
 /// Prints what the last word of a line may become.
-pub async fn candidates(line: &[String]) -> Outcome {
+pub(super) async fn candidates(line: &[String]) -> Outcome {
     let line = line.join(" ");
     let Some((before, begun)) = line.rsplit_once(' ') else { return Ok(()) };
     let before = words::split(before).unwrap_or_default().into_iter().skip(1).collect();

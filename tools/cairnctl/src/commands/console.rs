@@ -34,7 +34,7 @@ use std::{
 };
 use tokio::net::{TcpListener, TcpStream};
 
-pub const COMMAND: CommandSpec = CommandSpec {
+pub(super) const COMMAND: CommandSpec = CommandSpec {
     name: "console",
     arguments: "",
     about: "Serves the web console on localhost, and prints its private URL",

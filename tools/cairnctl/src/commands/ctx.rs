@@ -14,7 +14,7 @@ use crate::{
 };
 use std::collections::BTreeSet;
 
-pub const COMMANDS: &[CommandSpec] = &[
+pub(super) const COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "set",
         arguments: "<name> --endpoints {endpoints} [--cacert FILE] [--cert FILE --key FILE] [--user NAME]",

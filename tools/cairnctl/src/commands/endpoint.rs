@@ -20,9 +20,10 @@ use cairn_proto::etcdserverpb as pb;
 use pb::alarm_request::AlarmAction;
 use std::{cell::OnceCell, time::Instant};
 
-pub const CLUSTER: &[FlagSpec] = &[switch("cluster", "use all endpoints from the cluster member list")];
+pub(super) const CLUSTER: &[FlagSpec] =
+    &[switch("cluster", "use all endpoints from the cluster member list")];
 
-pub const COMMANDS: &[CommandSpec] = &[
+pub(super) const COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "health",
         arguments: "",
@@ -46,7 +47,7 @@ pub const COMMANDS: &[CommandSpec] = &[
     },
 ];
 
-pub const ALARM: &[CommandSpec] = &[
+pub(super) const ALARM: &[CommandSpec] = &[
     CommandSpec {
         name: "list",
         arguments: "",
@@ -426,7 +427,7 @@ async fn alarm(call: Invocation, action: AlarmAction) -> Outcome {
     }
 }
 
-pub async fn defrag(call: Invocation) -> Outcome {
+pub(super) async fn defrag(call: Invocation) -> Outcome {
     let (connector, endpoints) = selected_endpoints(&call).await?;
     let mut failed = false;
     for endpoint in &endpoints {
@@ -452,7 +453,7 @@ pub async fn defrag(call: Invocation) -> Outcome {
     ended(failed)
 }
 
-pub async fn move_leader(call: Invocation) -> Outcome {
+pub(super) async fn move_leader(call: Invocation) -> Outcome {
     let [id] = call.arguments.as_slice() else {
         return Err(Failure::arguments("move-leader command needs 1 argument"));
     };
@@ -488,7 +489,7 @@ pub async fn move_leader(call: Invocation) -> Outcome {
 }
 
 /// `downgrade`: see the rules of versions.
-pub async fn downgrade(call: Invocation, action: pb::downgrade_request::DowngradeAction) -> Outcome {
+pub(super) async fn downgrade(call: Invocation, action: pb::downgrade_request::DowngradeAction) -> Outcome {
     use pb::downgrade_request::DowngradeAction;
     let version = match (action, call.arguments.as_slice()) {
         (DowngradeAction::Cancel, _) => String::new(),

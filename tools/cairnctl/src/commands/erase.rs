@@ -20,10 +20,10 @@ use tonic::{Code, Response, Status};
 
 const PROBE_EVERY: Duration = Duration::from_secs(5);
 
-pub const ERASE: FlagSpec =
+pub(crate) const ERASE: FlagSpec =
     switch("erase", "also remove every trace of compacted values from the members' files");
 
-pub async fn erase(call: Invocation) -> Outcome {
+pub(super) async fn erase(call: Invocation) -> Outcome {
     if call.values.is_set("data-dir") {
         return Err(Failure::usage("--erase needs running members: leave out --data-dir"));
     }

@@ -13,9 +13,9 @@ use crate::{
     program::{ProgramName, stands_in},
 };
 
-pub const FLAG: FlagSpec = switch("help", "describe the command").short('h');
+pub(crate) const FLAG: FlagSpec = switch("help", "describe the command").short('h');
 
-pub const HELP: CommandSpec = CommandSpec {
+pub(crate) const HELP: CommandSpec = CommandSpec {
     name: "help",
     arguments: "[command]",
     about: "Describes a command",
@@ -25,7 +25,7 @@ pub const HELP: CommandSpec = CommandSpec {
     }),
 };
 
-pub const OPTIONS: CommandSpec = CommandSpec {
+pub(super) const OPTIONS: CommandSpec = CommandSpec {
     name: "options",
     arguments: "",
     about: "Lists the global flags",

@@ -30,7 +30,7 @@ use cairn_proto::{
 use std::{collections::VecDeque, pin::pin, time::Duration};
 use tokio::time::interval;
 
-pub const COMMAND: CommandSpec = CommandSpec {
+pub(super) const COMMAND: CommandSpec = CommandSpec {
     name: "history",
     arguments: "<key>",
     about: "Shows each revision of a key since the last compaction, and what changed",

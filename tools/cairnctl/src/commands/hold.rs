@@ -23,15 +23,15 @@ use cairn_client::{
 use cairn_proto::etcdserverpb as pb;
 use rustix::process::Pid;
 
-pub const LOCK: &[FlagSpec] = &[number("ttl", "10", "timeout for session").in_seconds()];
-pub const ELECT: &[FlagSpec] = &[switch("listen", "observation mode").short('l')];
+pub(super) const LOCK: &[FlagSpec] = &[number("ttl", "10", "timeout for session").in_seconds()];
+pub(crate) const ELECT: &[FlagSpec] = &[switch("listen", "observation mode").short('l')];
 /// The time to live of a candidate's session, and of a lock's if `--ttl` is not positive.
 const DEFAULT_TTL_S: i64 = 60;
 /// The exit code of `lock` when a signal has killed its command.
 const KILLED_STATUS: i32 = 255;
 
 /// Catches signals from now on. The result waits until somebody wants the command to end.
-pub fn interrupted() -> Outcome<impl Future<Output = ()> + Unpin> {
+pub(super) fn interrupted() -> Outcome<impl Future<Output = ()> + Unpin> {
     let mut signals = StopSignals::catch()?;
     Ok(Box::pin(async move {
         signals.recv().await;
@@ -113,7 +113,7 @@ fn lost_lock(program: &str, survivors: &[Pid]) -> Failure {
     Failure::error(format!("the lock was lost, but a part of {program} still runs: end the processes {pids}"))
 }
 
-pub async fn lock(call: Invocation) -> Outcome {
+pub(super) async fn lock(call: Invocation) -> Outcome {
     let Some((name, command)) = call.arguments.split_first() else {
         return Err(Failure::arguments("lock takes a lock name argument and an optional command to execute"));
     };
@@ -155,7 +155,7 @@ pub async fn lock(call: Invocation) -> Outcome {
     }
 }
 
-pub async fn elect(call: Invocation) -> Outcome {
+pub(super) async fn elect(call: Invocation) -> Outcome {
     let listen = call.values.switch("listen");
     let client = call.client().await?;
     let mut stop = interrupted()?;

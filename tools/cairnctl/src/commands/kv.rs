@@ -19,7 +19,7 @@ use cairn_proto::etcdserverpb as pb;
 use prost::Message as _;
 use std::{io::Read, time::Duration};
 
-pub const GET: &[FlagSpec] = &[
+pub(super) const GET: &[FlagSpec] = &[
     super::RANGE[0],
     super::RANGE[1],
     text("consistency", "l", "Linearizable(l) or Serializable(s)"),
@@ -37,14 +37,14 @@ pub const GET: &[FlagSpec] = &[
     switch("stream", "Stream the response in chunks"),
 ];
 
-pub const PUT: &[FlagSpec] = &[
+pub(super) const PUT: &[FlagSpec] = &[
     text("lease", "0", "lease ID (in hexadecimal) to attach to the key"),
     switch("prev-kv", "return the previous key-value pair before modification"),
     switch("ignore-value", "updates the key using its current value"),
     switch("ignore-lease", "updates the key using its current lease"),
 ];
 
-pub const DELETE: &[FlagSpec] = &[
+pub(super) const DELETE: &[FlagSpec] = &[
     super::RANGE[0],
     super::RANGE[1],
     switch("prev-kv", "return deleted key-value pairs"),
@@ -56,7 +56,7 @@ const REGRET: Duration = Duration::from_secs(2);
 
 /// # Errors
 /// What is wrong with the arguments.
-pub fn range_request(values: &FlagValues, arguments: &[String]) -> Outcome<pb::RangeRequest> {
+pub(super) fn range_request(values: &FlagValues, arguments: &[String]) -> Outcome<pb::RangeRequest> {
     let one = values.switch("prefix") || values.switch("from-key");
     if values.switch("prefix") && values.switch("from-key") {
         return Err(Failure::arguments(
@@ -111,7 +111,7 @@ pub fn range_request(values: &FlagValues, arguments: &[String]) -> Outcome<pb::R
     })
 }
 
-pub fn is_serializable(values: &FlagValues) -> Outcome<bool> {
+pub(super) fn is_serializable(values: &FlagValues) -> Outcome<bool> {
     match values.text("consistency") {
         "l" => Ok(false),
         "s" => Ok(true),
@@ -164,7 +164,7 @@ async fn range(
     Ok(whole.into())
 }
 
-pub async fn get(call: Invocation) -> Outcome {
+pub(super) async fn get(call: Invocation) -> Outcome {
     let mut request = range_request(&call.values, &call.arguments)?;
     let client = call.client().await?;
     request.revision = revision_at_flag(&call.values, &client).await?.unwrap_or(request.revision);
@@ -192,7 +192,7 @@ pub async fn get(call: Invocation) -> Outcome {
 
 /// # Errors
 /// If there is no such format of pairs, or it cannot be written.
-pub fn print_range(printer: &Printer, response: &pb::RangeResponse) -> Outcome {
+pub(crate) fn print_range(printer: &Printer, response: &pb::RangeResponse) -> Outcome {
     match printer.format {
         OutputFormat::Simple => {
             let mut out = Vec::new();
@@ -210,18 +210,18 @@ pub fn print_range(printer: &Printer, response: &pb::RangeResponse) -> Outcome {
     }
 }
 
-pub fn simple_range(printer: &Printer, response: &pb::RangeResponse, out: &mut Vec<u8>) {
+pub(crate) fn simple_range(printer: &Printer, response: &pb::RangeResponse, out: &mut Vec<u8>) {
     response.kvs.iter().for_each(|kv| printer.pair(kv, out));
 }
 
-pub fn json_range(response: &pb::RangeResponse) -> Object {
+pub(crate) fn json_range(response: &pb::RangeResponse) -> Object {
     with_header(response.header.as_ref())
         .optional("kvs", Array(response.kvs.iter().map(print::pair)))
         .optional("more", response.more)
         .optional("count", response.count)
 }
 
-pub fn fields_of_range(printer: &Printer, response: &pb::RangeResponse, fields: &mut FieldLines) {
+pub(crate) fn fields_of_range(printer: &Printer, response: &pb::RangeResponse, fields: &mut FieldLines) {
     fields.header(printer, response.header.as_ref());
     for kv in &response.kvs {
         fields.pair(printer, "", kv);
@@ -233,7 +233,7 @@ pub fn fields_of_range(printer: &Printer, response: &pb::RangeResponse, fields: 
 /// # Errors
 /// What is wrong with the arguments. The value is read from standard input if it is missing.
 /// Without a value among the arguments, the value is all of `input`.
-pub fn put_request(
+pub(super) fn put_request(
     values: &FlagValues,
     arguments: &[String],
     input: &mut dyn Read,
@@ -272,7 +272,7 @@ pub fn put_request(
     })
 }
 
-pub async fn put(call: Invocation) -> Outcome {
+pub(super) async fn put(call: Invocation) -> Outcome {
     let request = put_request(&call.values, &call.arguments, &mut std::io::stdin())?;
     let client = call.client().await?;
     let response = client.write(request.encoded_len(), client.kv().put(request)).await?;
@@ -293,16 +293,16 @@ pub async fn put(call: Invocation) -> Outcome {
     }
 }
 
-pub fn simple_put(printer: &Printer, response: &pb::PutResponse, out: &mut Vec<u8>) {
+pub(crate) fn simple_put(printer: &Printer, response: &pb::PutResponse, out: &mut Vec<u8>) {
     out.extend_from_slice(b"OK\n");
     response.prev_kv.iter().for_each(|kv| printer.pair(kv, out));
 }
 
-pub fn json_put(response: &pb::PutResponse) -> Object {
+pub(crate) fn json_put(response: &pb::PutResponse) -> Object {
     with_header(response.header.as_ref()).optional("prev_kv", response.prev_kv.as_ref().map(print::pair))
 }
 
-pub fn fields_of_put(printer: &Printer, response: &pb::PutResponse, fields: &mut FieldLines) {
+pub(crate) fn fields_of_put(printer: &Printer, response: &pb::PutResponse, fields: &mut FieldLines) {
     fields.header(printer, response.header.as_ref());
     response.prev_kv.iter().for_each(|kv| fields.pair(printer, "Prev", kv));
 }
@@ -311,7 +311,11 @@ pub fn fields_of_put(printer: &Printer, response: &pb::PutResponse, fields: &mut
 ///
 /// # Errors
 /// What is wrong with the arguments.
-pub fn interval(values: &FlagValues, arguments: &[String], command: &str) -> Outcome<pb::RangeRequest> {
+pub(super) fn interval(
+    values: &FlagValues,
+    arguments: &[String],
+    command: &str,
+) -> Outcome<pb::RangeRequest> {
     if values.switch("prefix") && values.switch("from-key") {
         return Err(Failure::arguments(
             "`--prefix` and `--from-key` cannot be set at the same time, choose one",
@@ -337,12 +341,12 @@ pub fn interval(values: &FlagValues, arguments: &[String], command: &str) -> Out
 
 /// # Errors
 /// What is wrong with the arguments.
-pub fn delete_request(values: &FlagValues, arguments: &[String]) -> Outcome<pb::DeleteRangeRequest> {
+pub(crate) fn delete_request(values: &FlagValues, arguments: &[String]) -> Outcome<pb::DeleteRangeRequest> {
     let pb::RangeRequest { key, range_end, .. } = interval(values, arguments, "del")?;
     Ok(pb::DeleteRangeRequest { key, range_end, prev_kv: values.switch("prev-kv") })
 }
 
-pub async fn delete(call: Invocation) -> Outcome {
+pub(super) async fn delete(call: Invocation) -> Outcome {
     let request = delete_request(&call.values, &call.arguments)?;
     if let [key, end] = call.arguments.as_slice()
         && !call.values.switch("range")
@@ -379,24 +383,28 @@ pub async fn delete(call: Invocation) -> Outcome {
     }
 }
 
-pub fn simple_delete(printer: &Printer, response: &pb::DeleteRangeResponse, out: &mut Vec<u8>) {
+pub(crate) fn simple_delete(printer: &Printer, response: &pb::DeleteRangeResponse, out: &mut Vec<u8>) {
     out.extend_from_slice(format!("{}\n", response.deleted).as_bytes());
     response.prev_kvs.iter().for_each(|kv| printer.pair(kv, out));
 }
 
-pub fn json_delete(response: &pb::DeleteRangeResponse) -> Object {
+pub(crate) fn json_delete(response: &pb::DeleteRangeResponse) -> Object {
     with_header(response.header.as_ref())
         .optional("deleted", response.deleted)
         .optional("prev_kvs", Array(response.prev_kvs.iter().map(print::pair)))
 }
 
-pub fn fields_of_delete(printer: &Printer, response: &pb::DeleteRangeResponse, fields: &mut FieldLines) {
+pub(crate) fn fields_of_delete(
+    printer: &Printer,
+    response: &pb::DeleteRangeResponse,
+    fields: &mut FieldLines,
+) {
     fields.header(printer, response.header.as_ref());
     fields.add("Deleted", response.deleted);
     response.prev_kvs.iter().for_each(|kv| fields.pair(printer, "Prev", kv));
 }
 
-pub async fn compact(call: Invocation) -> Outcome {
+pub(super) async fn compact(call: Invocation) -> Outcome {
     let [revision] = call.arguments.as_slice() else {
         return Err(Failure::arguments("compaction command needs 1 argument"));
     };

@@ -15,7 +15,7 @@ use crate::{
 use cairn_client::{renew_lease, wait_for_renewal};
 use cairn_proto::{errors, etcdserverpb as pb};
 
-pub const COMMANDS: &[CommandSpec] = &[
+pub(super) const COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "grant",
         arguments: "<ttl>",

@@ -40,7 +40,7 @@ const USER_FLAGS: [FlagSpec; 2] = [
 ];
 const MODE: FlagSpec = text("mode", "", "enforce (default if new), or report (count only)");
 
-pub const COMMANDS: &[CommandSpec] = &[
+pub(super) const COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "set",
         arguments: "{prefix <prefix> | user <name>} [options]",

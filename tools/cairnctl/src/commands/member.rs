@@ -20,7 +20,7 @@ use futures_util::future::select_ok;
 const PEER_URLS: FlagSpec =
     FlagSpec::new("peer-urls", FlagKind::List, "", "comma separated peer URLs for the member");
 
-pub const COMMANDS: &[CommandSpec] = &[
+pub(super) const COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "add",
         arguments: "<memberName> [options]",
@@ -80,7 +80,7 @@ async fn named_member(call: &Invocation) -> Outcome<(Client, u64)> {
 ///
 /// # Errors
 /// If it is no id, and not the name of exactly one member.
-pub async fn resolve(client: &Client, name: &str) -> Outcome<u64> {
+pub(super) async fn resolve(client: &Client, name: &str) -> Outcome<u64> {
     let id = u64::from_str_radix(name, 16).ok();
     if name.len() >= ID_DIGITS
         && let Some(id) = id
@@ -314,7 +314,7 @@ fn short_row(member: &pb::Member) -> Vec<String> {
 ///
 /// # Errors
 /// If no endpoint returns them.
-pub async fn all_endpoints(connector: &Connector) -> Outcome<Vec<String>> {
+pub(crate) async fn all_endpoints(connector: &Connector) -> Outcome<Vec<String>> {
     let failed = |error: Failure| {
         Failure::error(format!("failed to fetch endpoints from etcd cluster member list: {error}"))
     };

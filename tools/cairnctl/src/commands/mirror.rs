@@ -24,7 +24,7 @@ use cairn_proto::{
 use pb::request_op::Request;
 use std::{cell::Cell, time::Duration};
 
-pub const COMMAND: CommandSpec = CommandSpec {
+pub(super) const COMMAND: CommandSpec = CommandSpec {
     name: "make-mirror",
     arguments: "[options] <destination>",
     about: "Copies keys to another cluster, and follows their changes",

@@ -53,7 +53,7 @@ use cairn_proto::{etcdserverpb::downgrade_request::DowngradeAction, keys::end_of
 use futures_util::future::LocalBoxFuture;
 
 /// A command, or a group of them.
-pub struct CommandSpec {
+pub(crate) struct CommandSpec {
     pub name: &'static str,
     /// What stands behind the name in the help.
     pub arguments: &'static str,
@@ -62,7 +62,7 @@ pub struct CommandSpec {
     pub run: CommandAction,
 }
 
-pub enum CommandAction {
+pub(crate) enum CommandAction {
     Leaf(fn(Invocation) -> LocalBoxFuture<'static, Outcome>),
     Group(&'static [CommandSpec]),
 }
@@ -80,7 +80,7 @@ impl CommandSpec {
 }
 
 /// What a command is called with.
-pub struct Invocation {
+pub(crate) struct Invocation {
     pub values: FlagValues,
     pub arguments: Vec<String>,
     pub printer: Printer,
@@ -89,13 +89,13 @@ pub struct Invocation {
 impl Invocation {
     /// # Errors
     /// If no endpoint answers.
-    pub async fn client(&self) -> Outcome<Client> {
+    pub(crate) async fn client(&self) -> Outcome<Client> {
         Connector::new(&self.values)?.connect().await
     }
 }
 
 /// Flags of every command (GF-1).
-pub const GLOBAL: &[FlagSpec] = &[
+pub(crate) const GLOBAL: &[FlagSpec] = &[
     FlagSpec::new("endpoints", FlagKind::List, "127.0.0.1:2379", "comma-separated gRPC endpoints"),
     text(
         "write-out",
@@ -412,7 +412,7 @@ impl CommandMatch {
 ///
 /// # Errors
 /// What is wrong with them, or what the command failed with.
-pub async fn run(arguments: &[String]) -> Outcome {
+pub(crate) async fn run(arguments: &[String]) -> Outcome {
     if let Some((first, words)) = arguments.split_first()
         && first == complete::HIDDEN
     {

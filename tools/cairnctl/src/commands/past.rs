@@ -21,7 +21,7 @@ use cairn_proto::{etcdserverpb::RangeRequest, keys::end_of_prefix, mvccpb::KeyVa
 
 pub(super) const FULL: FlagSpec = switch("full", "Do not truncate the output on a terminal");
 
-pub const DIFF: CommandSpec = CommandSpec {
+pub(crate) const DIFF: CommandSpec = CommandSpec {
     name: "diff",
     arguments: "<revision or time> <revision or time> [prefix]
        cairnctl diff --at <time> [prefix]",
@@ -45,7 +45,7 @@ pub(super) struct KeyChange<'a> {
 }
 
 impl<'a> KeyChange<'a> {
-    pub fn new(before: Option<&'a KeyValue>, after: Option<&'a KeyValue>) -> KeyChange<'a> {
+    pub(super) fn new(before: Option<&'a KeyValue>, after: Option<&'a KeyValue>) -> KeyChange<'a> {
         let word = match (before, after) {
             (None, _) => "created",
             (_, None) => "deleted",
@@ -54,17 +54,17 @@ impl<'a> KeyChange<'a> {
         KeyChange { word, before, after }
     }
 
-    pub fn key(&self) -> &'a [u8] {
+    pub(super) fn key(&self) -> &'a [u8] {
         self.before.or(self.after).map_or(&[], |pair| &pair.key)
     }
 
-    pub fn json(&self, head: Object) -> Object {
+    pub(super) fn json(&self, head: Object) -> Object {
         head.optional("change", self.word)
             .optional("prev_kv", self.before.map(print::pair))
             .optional("kv", self.after.map(print::pair))
     }
 
-    pub fn word(&self) -> String {
+    pub(super) fn word(&self) -> String {
         let colour = match (self.before, self.after) {
             (None, _) => Colour::Green,
             (_, None) => Colour::Red,
@@ -74,7 +74,7 @@ impl<'a> KeyChange<'a> {
     }
 
     /// Shows the values and the leases. With `columns`, long values are shortened to fit.
-    pub fn details(&self, printer: &Printer, columns: Option<usize>) -> String {
+    pub(super) fn details(&self, printer: &Printer, columns: Option<usize>) -> String {
         let both = |show: &dyn Fn(&KeyValue) -> String| {
             let mut values: Vec<String> = self.before.into_iter().chain(self.after).map(show).collect();
             values.dedup();

@@ -29,7 +29,7 @@ const YES: FlagSpec = switch("yes", "In place: do not ask for confirmation").sho
 /// Standard input is read up to this length. A valid password is far shorter.
 const LINE_BYTES_MAX: u64 = 1024;
 
-pub const COMMAND: CommandSpec = CommandSpec {
+pub(super) const COMMAND: CommandSpec = CommandSpec {
     name: "recover",
     arguments: "<data dir>... [--data-dir {output dir} [options] | --in-place]",
     about: "Recovers from quorum loss: creates a new cluster from the most recent survivor",

@@ -46,7 +46,7 @@ const MAP_SIZE: FlagSpec = number(
 )
 .in_bytes();
 
-pub const SNAPSHOT: CommandSpec = CommandSpec {
+pub(super) const SNAPSHOT: CommandSpec = CommandSpec {
     name: "restore",
     arguments: "<filename> --data-dir {output dir} [options]",
     about: "Restores an etcd snapshot or a Cairn backup to a Cairn data directory",
@@ -54,7 +54,7 @@ pub const SNAPSHOT: CommandSpec = CommandSpec {
     run: CommandAction::Leaf(|call| Box::pin(async move { snapshot(&call) })),
 };
 
-pub const FROM_DATA_DIR: CommandSpec = CommandSpec {
+pub(super) const FROM_DATA_DIR: CommandSpec = CommandSpec {
     name: "from-data-dir",
     arguments: "<etcd's data dir>... --data-dir {output dir} [options]",
     about: "Creates a Cairn data directory from a stopped etcd's most up-to-date member",

@@ -48,7 +48,7 @@ const MEMBER_FLAGS: &[FlagSpec] = &[
     number("bump-revision", "1000000000", "Revisions to skip and compact; 0 keeps revision and history"),
 ];
 
-pub const COMMAND: CommandSpec = CommandSpec {
+pub(super) const COMMAND: CommandSpec = CommandSpec {
     name: "restore",
     arguments: "<file, directory or s3://BUCKET/PREFIX> [options]",
     about: "Restores any backup as a member of a new cluster, or as a snapshot file",

@@ -23,7 +23,7 @@ const OTHER_LOGINS: [&str; 4] =
     ["ETCDCTL_FROM_USER", "ETCDCTL_FROM_PASSWORD", "ETCDCTL_DEST_USER", "ETCDCTL_DEST_PASSWORD"];
 
 /// Completes the flags of a command, or of a command in the group of this name. A completion gives no name.
-pub async fn complete(values: &mut FlagValues, command: &str) -> Outcome {
+pub(super) async fn complete(values: &mut FlagValues, command: &str) -> Outcome {
     if ProgramName::called() == ProgramName::Etcdutl
         || matches!(command, "version" | "help" | "options" | "completion")
     {
@@ -50,12 +50,12 @@ pub async fn complete(values: &mut FlagValues, command: &str) -> Outcome {
 }
 
 /// Returns the name of a flag's environment variable.
-pub fn variable_name(flag: &str) -> String {
+pub(crate) fn variable_name(flag: &str) -> String {
     flags::variable_name(PREFIX, flag)
 }
 
 /// Returns the value of a flag's environment variable, unless it is empty.
-pub fn variable(flag: &str) -> Option<String> {
+pub(super) fn variable(flag: &str) -> Option<String> {
     let wanted = variable_name(flag);
     raw::variables().find(|(name, value)| *name == wanted && !value.is_empty()).map(|(_, value)| value)
 }

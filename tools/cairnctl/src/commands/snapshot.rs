@@ -31,7 +31,7 @@ use std::{
 pub(super) const STORAGE_VERSION: &[FlagSpec] =
     &[text("storage-version", "", "Write the snapshot for an older etcd: 3.4, 3.5 or 3.6").own()];
 
-pub const STATUS: CommandSpec = CommandSpec {
+pub(super) const STATUS: CommandSpec = CommandSpec {
     name: "status",
     arguments: "<filename>",
     about: "Gets backend snapshot status of a given file",
@@ -39,7 +39,7 @@ pub const STATUS: CommandSpec = CommandSpec {
     run: CommandAction::Leaf(|call| Box::pin(async move { status(&call) })),
 };
 
-pub const COMMANDS: &[CommandSpec] = &[
+pub(super) const COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "save",
         arguments: "<filename, or - for standard output>",

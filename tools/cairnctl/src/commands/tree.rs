@@ -14,7 +14,7 @@ use crate::{
 use cairn_proto::etcdserverpb::RangeRequest;
 use std::collections::BTreeMap;
 
-pub const FLAG: FlagSpec = switch("tree", "Show the keys that begin with <key> as a tree");
+pub(crate) const FLAG: FlagSpec = switch("tree", "Show the keys that begin with <key> as a tree");
 
 /// The most levels. The rest of a deeper key is one name.
 const DEPTH_MAX: usize = 64;
@@ -25,7 +25,7 @@ struct TreeNode<'a> {
     children: BTreeMap<&'a [u8], TreeNode<'a>>,
 }
 
-pub async fn tree(mut call: Invocation) -> Outcome {
+pub(super) async fn tree(mut call: Invocation) -> Outcome {
     let unfit = ["count-only", "print-value-only", "from-key", "order", "sort-by"];
     if let Some(flag) = unfit.iter().find(|flag| call.values.is_set(flag)) {
         return Err(Failure::arguments(format!(

@@ -22,7 +22,7 @@ use pb::{
 use prost::Message as _;
 use std::io::{self, BufRead};
 
-pub async fn txn(call: Invocation) -> Outcome {
+pub(super) async fn txn(call: Invocation) -> Outcome {
     if !call.arguments.is_empty() {
         return Err(Failure::arguments("txn command does not accept argument"));
     }

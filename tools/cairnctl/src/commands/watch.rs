@@ -26,7 +26,7 @@ use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use std::{io::BufRead as _, sync::Arc};
 use tokio::sync::{Notify, mpsc};
 
-pub const FLAGS: &[FlagSpec] = &[
+pub(super) const FLAGS: &[FlagSpec] = &[
     switch("interactive", "Interactive mode").short('i'),
     switch("prefix", "Watch on a prefix if prefix is set"),
     revision_flag("rev", "Revision to start watching"),
@@ -45,7 +45,7 @@ struct WatchSpec {
     command: Vec<String>,
 }
 
-pub async fn watch(call: Invocation) -> Outcome {
+pub(super) async fn watch(call: Invocation) -> Outcome {
     let [key, end] =
         ["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"].map(|name| std::env::var(name).unwrap_or_default());
     if call.values.switch("interactive") {

@@ -26,7 +26,7 @@ const STORE_BYTES_A_SECOND_MIN: u64 = 8 << 20;
 
 /// The bounds of each call.
 #[derive(Clone, Copy)]
-pub struct CallLimits {
+pub(crate) struct CallLimits {
     pub timeout: Duration,
     /// True if `timeout` ends a call that makes progress too.
     pub is_timeout_total: bool,
@@ -36,7 +36,7 @@ pub struct CallLimits {
 
 impl CallLimits {
     /// Waits for `future`, which calls through `channel`.
-    pub async fn wait<F: Future>(&self, channel: &Channel, future: F) -> Result<F::Output, Elapsed> {
+    pub(super) async fn wait<F: Future>(&self, channel: &Channel, future: F) -> Result<F::Output, Elapsed> {
         if self.is_timeout_total {
             timeout(self.timeout, future).await
         } else {
@@ -47,7 +47,7 @@ impl CallLimits {
 
 /// A client of a cluster, or of one member.
 #[derive(Clone)]
-pub struct Client {
+pub(crate) struct Client {
     pub channel: Channel,
     pub(super) limits: CallLimits,
 }
@@ -55,7 +55,7 @@ pub struct Client {
 /// A client of a service.
 macro_rules! service {
     ($($name:ident: $client:ident,)*) => {
-        $(pub fn $name(&self) -> $client<Channel> {
+        $(pub(crate) fn $name(&self) -> $client<Channel> {
             $client::new(self.channel.clone())
                 .max_encoding_message_size(self.limits.request_bytes_max)
                 .max_decoding_message_size(self.limits.response_bytes_max)
@@ -78,32 +78,32 @@ impl Client {
     }
 
     /// A client for methods that have no generated one.
-    pub fn grpc(&self) -> tonic::client::Grpc<Channel> {
+    pub(crate) fn grpc(&self) -> tonic::client::Grpc<Channel> {
         tonic::client::Grpc::new(self.channel.clone())
     }
 
     /// Returns a watch that continues on another member.
-    pub fn watcher(&self, create: WatchCreateRequest) -> ResumingWatcher {
+    pub(crate) fn watcher(&self, create: WatchCreateRequest) -> ResumingWatcher {
         ResumingWatcher::new(&self.channel, create).with_response_bytes_max(self.limits.response_bytes_max)
     }
 
     /// The same, for requests that read a whole store.
-    pub fn with_long_timeout(&self) -> Client {
+    pub(crate) fn with_long_timeout(&self) -> Client {
         self.with_idle_timeout(self.limits.timeout.max(LONG_CALL_TIMEOUT))
     }
 
     /// The same, whose calls end after this time without progress, whatever the flags say.
-    pub fn with_idle_timeout(&self, timeout: Duration) -> Client {
+    pub(crate) fn with_idle_timeout(&self, timeout: Duration) -> Client {
         Client { limits: CallLimits { timeout, is_timeout_total: false, ..self.limits }, ..self.clone() }
     }
 
     /// The same, whose streams end when the member has had no leader for long.
-    pub fn requiring_leader(&self) -> Client {
+    pub(crate) fn requiring_leader(&self) -> Client {
         Client { channel: self.channel.requiring_leader(), ..self.clone() }
     }
 
     /// The same, for writes that do no harm when a member executes them twice.
-    pub fn repeating_writes(&self) -> Client {
+    pub(crate) fn repeating_writes(&self) -> Client {
         Client { channel: self.channel.repeating_writes(), ..self.clone() }
     }
 
@@ -111,13 +111,13 @@ impl Client {
     ///
     /// # Errors
     /// If the member has no quorum.
-    pub async fn now(&self) -> Outcome<ResponseHeader> {
+    pub(crate) async fn now(&self) -> Outcome<ResponseHeader> {
         self.read_at(FIRST_KEY, 0).await
     }
 
     /// # Errors
     /// If the server is etcd, or the user lacks the role root.
-    pub async fn facts(&self) -> Outcome<ClusterFacts> {
+    pub(crate) async fn facts(&self) -> Outcome<ClusterFacts> {
         self.read(async || self.insight().facts(FactsRequest::default()).await).await
     }
 
@@ -125,14 +125,14 @@ impl Client {
     ///
     /// # Errors
     /// Also if the revision is compacted.
-    pub async fn read_at(&self, key: &[u8], revision: i64) -> Outcome<ResponseHeader> {
+    pub(crate) async fn read_at(&self, key: &[u8], revision: i64) -> Outcome<ResponseHeader> {
         let request =
             RangeRequest { key: key.to_vec().into(), revision, count_only: true, ..Default::default() };
         Ok(self.soon(self.kv().range(request)).await?.header.unwrap_or_default())
     }
 
     /// Returns a client of another member of the cluster, with this client's token. Its first call dials.
-    pub fn at_endpoint(&self, endpoint: &Endpoint) -> Client {
+    pub(crate) fn at_endpoint(&self, endpoint: &Endpoint) -> Client {
         let channel = self.channel.to_endpoint(endpoint).with_retry_timeout(Duration::ZERO);
         Client { channel, ..self.clone() }
     }
@@ -141,7 +141,7 @@ impl Client {
     ///
     /// # Errors
     /// If it does not answer in time.
-    pub async fn redirected_to(&self, endpoint: &Endpoint) -> Outcome<Client> {
+    pub(crate) async fn redirected_to(&self, endpoint: &Endpoint) -> Outcome<Client> {
         let client = self.at_endpoint(endpoint);
         client.channel.connect().await?;
         Ok(client)
@@ -151,7 +151,10 @@ impl Client {
     ///
     /// # Errors
     /// The member's refusal, or that it took too long.
-    pub async fn soon<T>(&self, response: impl Future<Output = Result<Response<T>, Status>>) -> Outcome<T> {
+    pub(crate) async fn soon<T>(
+        &self,
+        response: impl Future<Output = Result<Response<T>, Status>>,
+    ) -> Outcome<T> {
         match self.limits.wait(&self.channel, response).await {
             Ok(response) => Ok(response?.into_inner()),
             Err(_) => Err(Failure::deadline()),
@@ -160,7 +163,7 @@ impl Client {
 
     /// Like [`Client::soon`], for a call whose time grows with the store. If the member reports its store size
     /// meanwhile, the call gets the time to read that too.
-    pub async fn after_whole_store<T>(
+    pub(crate) async fn after_whole_store<T>(
         &self,
         response: impl Future<Output = Result<Response<T>, Status>>,
     ) -> Outcome<T> {
@@ -176,7 +179,7 @@ impl Client {
     }
 
     /// Like [`Client::soon`], for a read that begins again whenever its member is unavailable.
-    pub async fn read<T>(&self, read: impl AsyncFn() -> Result<Response<T>, Status>) -> Outcome<T> {
+    pub(crate) async fn read<T>(&self, read: impl AsyncFn() -> Result<Response<T>, Status>) -> Outcome<T> {
         let mut backoff = Backoff::new(self.channel.allow_for_distance(self.limits.timeout));
         let attempts = async {
             loop {
@@ -190,7 +193,7 @@ impl Client {
     }
 
     /// Like [`Client::soon`], for a request whose size the user chooses.
-    pub async fn write<T>(
+    pub(crate) async fn write<T>(
         &self,
         bytes: usize,
         response: impl Future<Output = Result<Response<T>, Status>>,

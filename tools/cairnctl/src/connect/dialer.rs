@@ -12,13 +12,13 @@ use std::time::Duration;
 
 /// Returns the time for the socket, and again for TLS: over a far link both together may need more than the default of
 /// `--dial-timeout`. `None` if the user has set that flag, which then limits their sum.
-pub fn step_timeout(values: &FlagValues) -> Option<Duration> {
+pub(super) fn step_timeout(values: &FlagValues) -> Option<Duration> {
     (!values.is_set("dial-timeout")).then(|| values.duration("dial-timeout"))
 }
 
 /// # Errors
 /// If a certificate file cannot be used.
-pub fn from_flags(values: &FlagValues, endpoints: &[Endpoint]) -> Outcome<TlsDialer> {
+pub(super) fn from_flags(values: &FlagValues, endpoints: &[Endpoint]) -> Outcome<TlsDialer> {
     let server_name =
         if values.switch("insecure-discovery") { None } else { values.explicit("discovery-srv") };
     let tls_by_default = !values.switch("insecure-transport")

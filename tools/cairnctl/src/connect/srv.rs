@@ -14,7 +14,7 @@ use hickory_resolver::{TokioResolver, proto::rr::RData};
 const SERVICES: [(&str, &str); 2] = [("https", "etcd-client-ssl"), ("http", "etcd-client")];
 const RECORDS_MAX: usize = 64;
 
-pub async fn discover(values: &mut FlagValues) -> Outcome {
+pub(crate) async fn discover(values: &mut FlagValues) -> Outcome {
     let Some(domain) = values.explicit("discovery-srv") else { return Ok(()) };
     let lookup_error = |reason: String| Failure::error(format!("dns lookup errors: {reason}"));
     let resolver = TokioResolver::builder_tokio().and_then(|builder| builder.build());

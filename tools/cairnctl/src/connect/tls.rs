@@ -38,7 +38,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 const LOCK_RETRY_PAUSE: Duration = Duration::from_millis(5);
 
 /// The certificates that the flags name, as their files hold them now.
-pub struct TlsCredentials {
+pub(crate) struct TlsCredentials {
     values: FlagValues,
     loaded: Mutex<LoadedConfig>,
 }
@@ -58,7 +58,7 @@ type FileVersion = (u64, u64, i64, i64);
 impl TlsCredentials {
     /// # Errors
     /// If a file cannot be read or holds something else (GF-3).
-    pub fn load(values: &FlagValues) -> Outcome<TlsCredentials> {
+    pub(super) fn load(values: &FlagValues) -> Outcome<TlsCredentials> {
         let mut versions = file_versions(values);
         let mut first = config(values);
         let is_mismatch = first.as_ref().is_err_and(|failure| failure.text.contains(NOT_THE_KEY));
@@ -73,7 +73,7 @@ impl TlsCredentials {
     }
 
     /// Returns the settings for a new connection.
-    pub fn current(&self) -> Arc<ClientConfig> {
+    pub(super) fn current(&self) -> Arc<ClientConfig> {
         let mut loaded = self.loaded.lock();
         let versions = file_versions(&self.values);
         let aged = !self.values.is_set("cacert") && loaded.at.elapsed() > SYSTEM_TRUST_AGE_MAX;

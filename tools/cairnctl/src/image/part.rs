@@ -46,7 +46,7 @@ impl FileStage {
 }
 
 /// A file under another name until it is whole. It is removed if the work fails.
-pub struct PartialFile {
+pub(crate) struct PartialFile {
     pub path: PathBuf,
     pub file: File,
     named: bool,
@@ -61,11 +61,11 @@ impl PartialFile {
     }
 
     /// Returns whether writing `to` would overwrite `other` meanwhile.
-    pub fn would_overwrite(to: &Path, other: &Path) -> bool {
+    pub(crate) fn would_overwrite(to: &Path, other: &Path) -> bool {
         is_same_file(other.metadata(), &PartialFile::path_of(to))
     }
 
-    pub fn begin(to: &Path) -> Outcome<PartialFile> {
+    pub(crate) fn begin(to: &Path) -> Outcome<PartialFile> {
         let path = PartialFile::path_of(to);
         let mut stage = stage();
         let file = new_file::create(&path, PRIVATE_MODE, Leftover::Any).map_err(|error| match error {
@@ -82,7 +82,7 @@ impl PartialFile {
         Ok(PartialFile { path, file, named: false })
     }
 
-    pub fn finish(mut self, to: &Path) -> Outcome {
+    pub(crate) fn finish(mut self, to: &Path) -> Outcome {
         self.file.sync_all().map_err(|error| failed("could not fsync snapshot", &error))?;
         let mut stage = stage();
         new_file::rename(&self.file, &self.path, to).map_err(|error| {
@@ -113,7 +113,7 @@ fn is_same_file(file: io::Result<fs::Metadata>, path: &Path) -> bool {
 
 /// Runs a command that writes at most one file. If it fails or gets a signal, its last line says what state things
 /// are in, and how to continue. `unfinished` is that state until the file has its name.
-pub async fn guarded<T>(unfinished: String, work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
+pub(crate) async fn guarded<T>(unfinished: String, work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
     exit_on_signal(unfinished.clone())?;
     work.await.map_err(|failure| {
         // Scripts compare the errors with those of etcd's tools.

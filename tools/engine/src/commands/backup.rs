@@ -36,7 +36,7 @@ const COPIES_MAX: u32 = 5;
 
 /// The content of a backup.
 #[derive(Serialize)]
-pub struct BackupReport {
+pub(crate) struct BackupReport {
     /// The path of the backup.
     file: String,
     file_bytes: u64,
@@ -49,7 +49,7 @@ pub struct BackupReport {
     last_index: u64,
 }
 
-pub fn run(args: &cli::BackupArgs, output: &mut Output) -> Outcome {
+pub(crate) fn run(args: &cli::BackupArgs, output: &mut Output) -> Outcome {
     let paths = MemberPaths::find(&args.place)?;
     if paths.log.is_none() {
         return Err(paths.without_log());
@@ -152,7 +152,7 @@ impl BackupReport {
         }
     }
 
-    pub fn facts(&self, facts: &mut FactList) {
+    pub(crate) fn facts(&self, facts: &mut FactList) {
         facts.add("backup", format!("{}, {}", self.file, size(self.file_bytes)));
         let CheckpointReport { seq, applied_index, revision, .. } = self.checkpoint;
         let pages = size(self.pages * PAGE);
@@ -171,14 +171,14 @@ fn entries(n: u64) -> String {
 }
 
 /// The progress of a copy. The engine reports pages since the start of a phase; this turns them into steps.
-pub struct CopyReporter {
+pub(crate) struct CopyReporter {
     total: u64,
     at: (CopyPhase, u64),
     progress: Progress,
 }
 
 impl CopyReporter {
-    pub fn new(what: &'static str, pages: u64) -> CopyReporter {
+    pub(crate) fn new(what: &'static str, pages: u64) -> CopyReporter {
         let total = pages * PAGE;
         CopyReporter {
             total,
@@ -187,7 +187,7 @@ impl CopyReporter {
         }
     }
 
-    pub fn step(&mut self, step: CopyProgress) {
+    pub(crate) fn step(&mut self, step: CopyProgress) {
         if step.phase != self.at.0 {
             self.at = (step.phase, 0);
             self.progress = Progress::new("checking", ProgressUnit::Bytes, self.total);

@@ -146,7 +146,7 @@ impl BenchLoad {
     }
 }
 
-pub fn run(args: &cli::BenchArgs, output: &mut Output) -> Outcome {
+pub(crate) fn run(args: &cli::BenchArgs, output: &mut Output) -> Outcome {
     if !args.dir.is_dir() {
         return Err(Failure::Unable(format!("{} is no directory", args.dir.display())));
     }

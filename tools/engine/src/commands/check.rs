@@ -25,7 +25,7 @@ use crate::progress::{Progress, ProgressUnit};
 use crate::store_kind::StoreKind;
 
 #[derive(Serialize)]
-pub struct CheckReport {
+pub(crate) struct CheckReport {
     file: String,
     checkpoint: u64,
     /// The store is an empty placeholder, because the member still waits for etcd's data.
@@ -56,7 +56,7 @@ pub struct CheckReport {
 
 impl CheckReport {
     /// Returns true if there is damage, and a member starts with all its data in spite of it.
-    pub fn is_harmless(&self) -> bool {
+    pub(crate) fn is_harmless(&self) -> bool {
         let harmless = self.damage.iter().filter(|found| found.harmless).count() as u64;
         harmless > 0 && harmless == self.damages && self.log.is_some()
     }
@@ -95,7 +95,7 @@ struct OlderCheckpoint {
 const TREE_COLUMNS: &[Column] =
     &[left("TREE"), right("ENTRIES"), right("PAGES"), right("FILL"), left("STATE")];
 
-pub fn run(args: &cli::CheckArgs, output: &mut Output) -> Outcome {
+pub(crate) fn run(args: &cli::CheckArgs, output: &mut Output) -> Outcome {
     let report = examine(&MemberPaths::find_readable(&args.place)?, args.deep)?;
     if output.json {
         output.json(&report)?;
@@ -106,7 +106,7 @@ pub fn run(args: &cli::CheckArgs, output: &mut Output) -> Outcome {
 }
 
 /// A program's own trees can be read only if they happen to have the shape of a member's. Otherwise they look damaged.
-pub fn refuse_unknown_trees(dir: &std::path::Path) -> Outcome<()> {
+pub(crate) fn refuse_unknown_trees(dir: &std::path::Path) -> Outcome<()> {
     if MemberPaths::kind_at(dir) != Some(StoreKind::OwnTrees) {
         return Ok(());
     }
@@ -118,7 +118,7 @@ pub fn refuse_unknown_trees(dir: &std::path::Path) -> Outcome<()> {
 }
 
 /// Finds everything that is wrong with a store and its WAL.
-pub fn examine(paths: &MemberPaths, deep: bool) -> Outcome<CheckReport> {
+pub(crate) fn examine(paths: &MemberPaths, deep: bool) -> Outcome<CheckReport> {
     let mut report = examine_store(paths, deep)?;
     report.file = paths.store_file().display().to_string();
     if let Some(dir) = &paths.log {

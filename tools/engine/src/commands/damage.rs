@@ -15,7 +15,7 @@ use crate::output::{Output, TextStyle};
 
 /// One finding.
 #[derive(Serialize, Clone, Debug)]
-pub struct DamageReport {
+pub(crate) struct DamageReport {
     pub file: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offset: Option<u64>,
@@ -38,7 +38,7 @@ pub struct DamageReport {
 
 /// Keys from `low` up to `high`.
 #[derive(Serialize, Clone, Debug)]
-pub struct KeyRange {
+pub(crate) struct KeyRange {
     pub low: TreeKey,
     /// `None` means up to the end of the tree.
     pub high: Option<TreeKey>,
@@ -46,13 +46,13 @@ pub struct KeyRange {
 
 /// A key of a tree. In an append tree, the key is a revision.
 #[derive(Clone, Debug)]
-pub enum TreeKey {
+pub(crate) enum TreeKey {
     Bytes(Vec<u8>),
     Revision(u64, u64),
 }
 
 impl TreeKey {
-    pub fn decode(kind: TreeKind, key: &[u8]) -> TreeKey {
+    pub(crate) fn decode(kind: TreeKind, key: &[u8]) -> TreeKey {
         match (kind, key.first_chunk(), key.last_chunk()) {
             (TreeKind::Append, Some(main), Some(sub)) if key.len() == 16 => {
                 TreeKey::Revision(u64::from_be_bytes(*main), u64::from_be_bytes(*sub))
@@ -61,7 +61,7 @@ impl TreeKey {
         }
     }
 
-    pub fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         match self {
             TreeKey::Bytes(key) => format!("\"{}\"", escaped(key)),
             TreeKey::Revision(main, sub) => format!("{main}.{sub}"),
@@ -79,7 +79,7 @@ impl Serialize for TreeKey {
 }
 
 impl DamageReport {
-    pub fn new(error: &Error, keys: Option<&HiddenKeys>, schema: Schema) -> DamageReport {
+    pub(crate) fn new(error: &Error, keys: Option<&HiddenKeys>, schema: Schema) -> DamageReport {
         let mut damage = match error {
             Error::Corrupt(corruption) => DamageReport::from(&**corruption),
             Error::Io(failure) => DamageReport {
@@ -147,19 +147,19 @@ impl From<&Corruption> for DamageReport {
 }
 
 /// Lists all findings of a pass.
-pub fn list(findings: &Findings, schema: Schema) -> Vec<DamageReport> {
+pub(super) fn list(findings: &Findings, schema: Schema) -> Vec<DamageReport> {
     findings.damage.iter().map(|(error, keys)| DamageReport::new(error, keys.as_ref(), schema)).collect()
 }
 
 /// Reports findings on standard error, for commands whose result is something else.
-pub fn print_to_stderr(findings: &Findings) {
+pub(crate) fn print_to_stderr(findings: &Findings) {
     for (error, _) in &findings.damage {
         eprintln!("engine: {error}");
     }
 }
 
 /// Prints the findings, grouped by file.
-pub fn print(output: &mut Output, damage: &[DamageReport], count: u64) -> Outcome<()> {
+pub(super) fn print(output: &mut Output, damage: &[DamageReport], count: u64) -> Outcome<()> {
     let mut file = None;
     for finding in damage {
         if file != Some(&finding.file) {

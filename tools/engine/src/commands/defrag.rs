@@ -58,7 +58,7 @@ impl StoreSizes {
     }
 }
 
-pub fn run(args: &DefragArgs, output: &mut Output) -> Outcome {
+pub(crate) fn run(args: &DefragArgs, output: &mut Output) -> Outcome {
     let paths = MemberPaths::find(&args.place)?;
     if paths.log.is_none() {
         return Err(paths.without_log());

@@ -39,7 +39,7 @@ const CHANGE_VALUE_COLUMNS: &[Column] =
     &[right("REVISION"), left("CHANGE"), right("VERSION"), right("BYTES"), left("KEY"), left("VALUE")];
 const TREE_COLUMNS: &[Column] = &[right("KEYS"), right("BYTES"), left("PREFIX")];
 
-pub fn run(args: &cli::DumpArgs, output: &mut Output) -> Outcome {
+pub(crate) fn run(args: &cli::DumpArgs, output: &mut Output) -> Outcome {
     if let Some(revisions) = RevisionContents::find(&args.store, &args.replay)? {
         return revisions.dump(args, output);
     }
@@ -65,7 +65,7 @@ fn tick(progress: &mut Option<Progress>, output: &Output) {
 }
 
 /// Passes all keys at one revision to `each`, over several checkpoints if necessary.
-pub fn each_key(
+pub(crate) fn each_key(
     contents: &mut MemberContents,
     at: Option<i64>,
     prefix: &[u8],
@@ -87,7 +87,7 @@ pub fn each_key(
 }
 
 /// Passes the stored changes to `each`, over several checkpoints if necessary.
-pub fn each_change(
+pub(crate) fn each_change(
     contents: &mut MemberContents,
     since: i64,
     mut each: impl FnMut(StoredChange<'_>) -> Outcome<ControlFlow<()>>,

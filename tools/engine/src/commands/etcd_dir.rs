@@ -84,7 +84,7 @@ struct ConversionReport<'a> {
     made: &'a ConvertedMember,
 }
 
-pub fn run(
+pub(crate) fn run(
     member_dirs: &[cli::MemberArgs],
     release: Option<Release>,
     args: &cli::RestoreArgs,

@@ -29,11 +29,11 @@ use crate::partial::PartialFile;
 use crate::progress::{Progress, ProgressUnit};
 
 /// The version of the format that this build writes and reads.
-pub const FORMAT: u32 = 1;
+pub(crate) const FORMAT: u32 = 1;
 
 /// The first line.
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ExportHeader {
+pub(crate) struct ExportHeader {
     /// The version of the format.
     pub cairn_export: u32,
     /// True if all stored changes follow, false if only the newest of each key.
@@ -54,7 +54,7 @@ struct HeadLine {
 }
 
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
-pub struct LeaseLine {
+pub(crate) struct LeaseLine {
     pub lease: i64,
     pub ttl_s: i64,
     /// The remaining time that the member last recorded; 0 if it never did.
@@ -63,13 +63,13 @@ pub struct LeaseLine {
 
 /// The last line.
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct ExportTotals {
+pub(crate) struct ExportTotals {
     pub leases: u64,
     pub changes: u64,
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct EndLine {
+pub(crate) struct EndLine {
     pub end: ExportTotals,
 }
 
@@ -86,11 +86,11 @@ struct ExportReport {
 }
 
 /// Returns the file to make, or `None` for standard output.
-pub fn file_of(args: &cli::ExportArgs) -> Option<&Path> {
+pub(crate) fn file_of(args: &cli::ExportArgs) -> Option<&Path> {
     args.file.as_deref().filter(|path| *path != Path::new("-"))
 }
 
-pub fn run(args: &cli::ExportArgs, output: &mut Output) -> Outcome {
+pub(crate) fn run(args: &cli::ExportArgs, output: &mut Output) -> Outcome {
     MemberContents::find_whole(&args.store, &args.replay)?.complete(output, |contents, output| {
         match file_of(args) {
             Some(path) => print(&to_file(args, contents, path)?, output)?,

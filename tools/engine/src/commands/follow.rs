@@ -36,7 +36,7 @@ use crate::{cli, copy};
 const IDLE_MAX: u32 = 20;
 
 /// Why a step ended early.
-pub enum StepError {
+pub(crate) enum StepError {
     /// An error of the store. The cause may be that the checkpoint was overtaken.
     Store(Error),
     /// Anything else.
@@ -74,7 +74,7 @@ impl From<FatalError> for StepError {
 }
 
 /// Checks that the store has `revision`: it is neither compacted nor in the future.
-pub fn readable(stored: &InspectedStore, revision: i64) -> Result<(), StepError> {
+pub(super) fn readable(stored: &InspectedStore, revision: i64) -> Result<(), StepError> {
     let oldest = stored.compact_revision().max(1);
     let newest = stored.revision();
     if (oldest..=newest).contains(&revision) {
@@ -99,7 +99,7 @@ fn is_embedded(paths: &MemberPaths) -> bool {
 }
 
 /// The data of a member, as its files show it.
-pub struct MemberContents {
+pub(crate) struct MemberContents {
     pub paths: MemberPaths,
     with_log: bool,
     opened: Option<OpenStore>,
@@ -116,7 +116,7 @@ struct OpenStore {
 
 impl MemberContents {
     /// Finds the store and the WAL that the command line names. Warns on standard error if there is no WAL.
-    pub fn find(store: &cli::StoreDir, args: &cli::ReplayArgs) -> Outcome<MemberContents> {
+    pub(crate) fn find(store: &cli::StoreDir, args: &cli::ReplayArgs) -> Outcome<MemberContents> {
         Ok(MemberContents::at(find_paths(store, args)?, args))
     }
 
@@ -133,7 +133,7 @@ impl MemberContents {
 
     /// Does the same for a command whose result replaces the store. It refuses a `Database` without its WAL.
     /// For a member, released scripts rely on the warning.
-    pub fn find_whole(store: &cli::StoreDir, args: &cli::ReplayArgs) -> Outcome<MemberContents> {
+    pub(crate) fn find_whole(store: &cli::StoreDir, args: &cli::ReplayArgs) -> Outcome<MemberContents> {
         let paths = find_paths(store, args)?;
         if paths.log.is_none() && !args.without_log && store.dir.is_dir() && is_embedded(&paths) {
             return Err(Failure::Unable(format!(
@@ -145,18 +145,18 @@ impl MemberContents {
         Ok(MemberContents::at(paths, args))
     }
 
-    pub fn new(paths: MemberPaths, with_log: bool) -> MemberContents {
+    pub(crate) fn new(paths: MemberPaths, with_log: bool) -> MemberContents {
         let with_log = with_log && paths.log.is_some();
         MemberContents { paths, with_log, opened: None, last: None, overtaken: false }
     }
 
     /// Returns true if the WAL after the newest checkpoint is left out.
-    pub fn is_checkpoint_alone(&self) -> bool {
+    pub(crate) fn is_checkpoint_alone(&self) -> bool {
         !self.with_log
     }
 
     /// Runs `command`. If it fails after the member has overtaken it, runs it again on a private copy.
-    pub fn complete(
+    pub(crate) fn complete(
         mut self,
         output: &mut Output,
         mut command: impl FnMut(&mut MemberContents, &mut Output) -> Outcome,
@@ -181,7 +181,10 @@ impl MemberContents {
 
     /// Calls `step` over the newest checkpoint alone. If it is overtaken, calls it again on a private copy, which
     /// then also serves all later steps.
-    pub fn on_checkpoint<T>(&mut self, mut step: impl FnMut(&Store) -> Result<T, Error>) -> Outcome<T> {
+    pub(crate) fn on_checkpoint<T>(
+        &mut self,
+        mut step: impl FnMut(&Store) -> Result<T, Error>,
+    ) -> Outcome<T> {
         if let Some(opened) = &self.opened {
             return Ok(step(&opened.store)?);
         }
@@ -218,7 +221,7 @@ impl MemberContents {
 
     /// Calls `step` over the newest state, and again over a newer one each time it is overtaken. `step` counts its
     /// progress in `moved`, so that a retry that gets further does not count as idle.
-    pub fn follow<T>(
+    pub(crate) fn follow<T>(
         &mut self,
         moved: &Cell<u64>,
         mut step: impl FnMut(&InspectedStore) -> Result<T, StepError>,
@@ -314,7 +317,7 @@ impl MemberContents {
 
 /// Returns the WAL after the checkpoint `store`. Choose the checkpoint before you call this, or entries may be
 /// missing.
-pub fn log_behind(paths: &MemberPaths, store: &Store) -> Result<LogPart, Error> {
+pub(crate) fn log_behind(paths: &MemberPaths, store: &Store) -> Result<LogPart, Error> {
     let dir = paths.log.as_ref().expect("the caller made sure that there is a log");
     let meta = &store.slot().meta;
     let view =

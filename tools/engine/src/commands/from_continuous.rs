@@ -80,7 +80,7 @@ pub async fn restore_point(
 }
 
 /// Restores the newest point.
-pub fn run(args: &cli::RestoreArgs, output: &mut Output) -> Outcome {
+pub(crate) fn run(args: &cli::RestoreArgs, output: &mut Output) -> Outcome {
     ClusterPlan::from_args(args)?;
     target::refuse_member(&args.dir)?;
     // The caller may be within a runtime of its own.

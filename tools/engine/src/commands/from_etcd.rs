@@ -61,7 +61,7 @@ pub(super) struct EtcdLog<'a> {
     pub(super) position: String,
 }
 
-pub fn run(args: &cli::RestoreArgs, output: &mut Output) -> Outcome {
+pub(crate) fn run(args: &cli::RestoreArgs, output: &mut Output) -> Outcome {
     let founding = ClusterPlan::from_args(args)?;
     let file = args.file.as_path();
     let bytes = std::fs::metadata(file).map_err(|e| Failure::io("measure", file, &e))?.len();

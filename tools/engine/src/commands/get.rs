@@ -20,7 +20,7 @@ use crate::output::{Column, FactList, Output, StreamingTable, left, right};
 const COLUMNS: &[Column] =
     &[right("REVISION"), left("CHANGE"), right("VERSION"), left("LEASE"), right("BYTES"), left("VALUE")];
 
-pub fn run(args: &cli::GetArgs, output: &mut Output) -> Outcome {
+pub(crate) fn run(args: &cli::GetArgs, output: &mut Output) -> Outcome {
     if let Some(revisions) = RevisionContents::find(&args.store, &args.replay)? {
         return revisions.get(args, output);
     }

@@ -84,7 +84,7 @@ struct Importer {
     without_lease: u64,
 }
 
-pub fn run(args: &cli::ImportArgs, output: &mut Output) -> Outcome {
+pub(crate) fn run(args: &cli::ImportArgs, output: &mut Output) -> Outcome {
     let stdin = args.file == Path::new("-");
     let input: Box<dyn Read> = if stdin {
         Box::new(std::io::stdin().lock())

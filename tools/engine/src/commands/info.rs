@@ -93,7 +93,7 @@ struct TreeInfo {
 const TREE_COLUMNS: &[Column] =
     &[right("ID"), left("TREE"), left("KIND"), right("HEIGHT"), right("ENTRIES"), right("BYTES")];
 
-pub fn run(args: &cli::MemberArgs, output: &mut Output) -> Outcome {
+pub(crate) fn run(args: &cli::MemberArgs, output: &mut Output) -> Outcome {
     let paths = MemberPaths::find_readable(args)?.with_known_data()?;
     let (mut report, mut damages) = with_store(&paths.vfs, &paths.store, SCHEMA, read)?;
     report.file = paths.store_file().display().to_string();

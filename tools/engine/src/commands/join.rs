@@ -28,7 +28,7 @@ use crate::progress::{Progress, ProgressUnit};
 use crate::target;
 
 /// An intact checkpoint, and what each member's WAL has after it.
-pub struct JoinedMembers {
+pub(super) struct JoinedMembers {
     pub store_file: PathBuf,
     /// The directory of that store, if it had to be rebuilt. It has no history then.
     pub rebuilt: Option<TempDir>,
@@ -37,7 +37,7 @@ pub struct JoinedMembers {
 }
 
 /// Joins the members. A rebuilt store goes below `scratch`.
-pub fn join(members: &[MemberPaths], scratch: &Path) -> Outcome<JoinedMembers> {
+pub(super) fn join(members: &[MemberPaths], scratch: &Path) -> Outcome<JoinedMembers> {
     let mut own_stores = Vec::new();
     for member in members {
         let file = member.store_or_quarantined();
@@ -139,7 +139,7 @@ fn describe(loss: &StoreLoss) -> String {
 }
 
 /// Names the content of a small tree.
-pub fn records_of(tree: SmallTree) -> &'static str {
+pub(crate) fn records_of(tree: SmallTree) -> &'static str {
     match tree {
         SmallTree::Lease => "leases",
         SmallTree::Alarm => "alarms",
@@ -150,7 +150,7 @@ pub fn records_of(tree: SmallTree) -> &'static str {
 }
 
 /// Indexes and terms repeat between clusters, so only the install id shows that a WAL continues a store.
-pub fn refuse_foreign_log(store: &Store, log: &LogSurvey, dir: &Path) -> Outcome<()> {
+pub(crate) fn refuse_foreign_log(store: &Store, log: &LogSurvey, dir: &Path) -> Outcome<()> {
     if log.end.base.install == base_of(store).install {
         return Ok(());
     }
@@ -191,13 +191,13 @@ fn refuse_mixed_clusters(stores: &[&Store]) -> Outcome<()> {
 }
 
 /// Returns the last entry that a checkpoint has.
-pub fn base_of(store: &Store) -> LogBase {
+pub(super) fn base_of(store: &Store) -> LogBase {
     let meta = &store.slot().meta;
     LogBase { index: meta.applied_index, term: meta.applied_term, install: store.superblock().install }
 }
 
 /// Reads all trees of a checkpoint, and fails with their first damage.
-pub fn verify(store: &Store) -> Outcome<()> {
+pub(super) fn verify(store: &Store) -> Outcome<()> {
     let mut findings = Findings::default();
     let mut progress = Progress::new("checking", ProgressUnit::Bytes, store.file_pages() * PAGE);
     for tree in store.schema() {
@@ -210,7 +210,7 @@ pub fn verify(store: &Store) -> Outcome<()> {
 }
 
 /// Makes the store that `plan` has read of `base` in `dir`. Returns the leases that its keys have.
-pub fn load_plan(
+pub(crate) fn load_plan(
     plan: &SalvagePlan<'_>,
     base: &Store,
     dir: &Path,

@@ -23,7 +23,7 @@ use crate::output::FactList;
 
 /// The stats of a WAL.
 #[derive(Serialize, Debug)]
-pub struct LogReport {
+pub(crate) struct LogReport {
     pub dir: String,
     pub member_id: String,
     pub segments: u64,
@@ -50,19 +50,19 @@ pub struct LogReport {
 }
 
 #[derive(Serialize, Debug)]
-pub struct TornAt {
+pub(crate) struct TornAt {
     pub file: String,
     pub offset: u64,
 }
 
 /// Reads the WAL, and checks it against the store's newest checkpoint, which it reads again on every attempt.
-pub fn inspect(log: &Path, paths: Option<&MemberPaths>) -> Result<LogReport, Error> {
+pub(super) fn inspect(log: &Path, paths: Option<&MemberPaths>) -> Result<LogReport, Error> {
     let (opened, applied) = inspect_log(log, paths)?;
     Ok(report(log, &opened, applied))
 }
 
 /// Does the same, and lists all damage. There is no report if a member would refuse the WAL.
-pub fn check(
+pub(super) fn check(
     log: &Path,
     paths: Option<&MemberPaths>,
 ) -> Result<(Option<LogReport>, Vec<DamageReport>), Error> {
@@ -82,7 +82,10 @@ pub fn check(
 }
 
 /// Returns the whole WAL, and the applied index that it was checked against.
-pub fn inspect_log(log: &Path, paths: Option<&MemberPaths>) -> Result<(LogInspector, Option<u64>), Error> {
+pub(crate) fn inspect_log(
+    log: &Path,
+    paths: Option<&MemberPaths>,
+) -> Result<(LogInspector, Option<u64>), Error> {
     let vfs = paths.map_or_else(vfs, |paths| Arc::clone(&paths.vfs));
     let mut applied = None;
     let opened = LogInspector::open(&*vfs, log, || {
@@ -97,7 +100,7 @@ pub fn inspect_log(log: &Path, paths: Option<&MemberPaths>) -> Result<(LogInspec
 }
 
 /// Returns what the newest checkpoint proves about the WAL.
-pub fn evidence(paths: &MemberPaths) -> Result<Evidence, Error> {
+pub(super) fn evidence(paths: &MemberPaths) -> Result<Evidence, Error> {
     let store = Store::open(&paths.vfs, &paths.store, SCHEMA)?;
     let meta = &store.slot().meta;
     let install = store.superblock().install;
@@ -132,7 +135,7 @@ fn report(dir: &Path, view: &LogInspector, applied: Option<u64>) -> LogReport {
 }
 
 impl LogReport {
-    pub fn facts(&self, facts: &mut FactList) {
+    pub(crate) fn facts(&self, facts: &mut FactList) {
         facts.add("log", &self.dir);
         facts.add("  member", &self.member_id);
         let used = format!("{}, {} used", size(self.file_bytes), size(self.used_bytes));

@@ -22,7 +22,7 @@ use crate::output::{Column, Output, StreamingTable, TextStyle, left, right};
 
 /// The state of a run of pages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum PageState {
+pub(crate) enum PageState {
     /// Superblocks, slots, space maps.
     System,
     /// Used by the tree at this place of the schema.
@@ -33,7 +33,7 @@ pub enum PageState {
 }
 
 impl PageState {
-    pub fn word(self) -> &'static str {
+    pub(crate) fn word(self) -> &'static str {
         match self {
             PageState::System => "system",
             PageState::Live(_) => "live",
@@ -42,7 +42,7 @@ impl PageState {
         }
     }
 
-    pub fn tree(self) -> Option<&'static str> {
+    pub(crate) fn tree(self) -> Option<&'static str> {
         match self {
             PageState::Live(paths) => Some(SCHEMA[paths].name),
             _ => None,
@@ -50,7 +50,7 @@ impl PageState {
     }
 
     /// Returns every possible state, in the order of the legend.
-    pub fn all() -> impl Iterator<Item = PageState> {
+    pub(crate) fn all() -> impl Iterator<Item = PageState> {
         let trees = (0..SCHEMA.len()).map(PageState::Live);
         [PageState::System].into_iter().chain(trees).chain([PageState::Pending, PageState::Free])
     }
@@ -58,7 +58,7 @@ impl PageState {
 
 /// Consecutive pages with the same state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct PageRun {
+pub(crate) struct PageRun {
     pub page: u64,
     pub pages: u64,
     pub state: PageState,
@@ -91,7 +91,7 @@ struct RunReport {
 }
 
 /// A file and its runs.
-pub struct FileMap {
+pub(crate) struct FileMap {
     pub file: String,
     pub checkpoint: u64,
     pub file_pages: u64,
@@ -100,7 +100,7 @@ pub struct FileMap {
 
 const LEGEND_COLUMNS: &[Column] = &[left(""), right("PAGES"), right("SIZE"), right("SHARE"), left("WHAT")];
 
-pub fn run(args: &cli::MapArgs, output: &mut Output) -> Outcome {
+pub(crate) fn run(args: &cli::MapArgs, output: &mut Output) -> Outcome {
     let paths = MemberPaths::find_readable_store(&args.store)?;
     let (map, findings) = with_store(&paths.vfs, &paths.store, SCHEMA, |store| {
         let mut findings = Findings::default();
@@ -185,7 +185,7 @@ impl FileMap {
     }
 
     /// Returns how many pages have each state, without empty ones.
-    pub fn sums(&self) -> Vec<(PageState, u64)> {
+    pub(crate) fn sums(&self) -> Vec<(PageState, u64)> {
         let pages =
             |state: PageState| self.runs.iter().filter(move |run| run.state == state).map(|run| run.pages);
         PageState::all().map(|state| (state, pages(state).sum())).filter(|(_, pages)| *pages > 0).collect()

@@ -93,7 +93,7 @@ struct ChildReport {
     weight: u64,
 }
 
-pub fn run(args: &cli::PageArgs, output: &mut Output) -> Outcome {
+pub(crate) fn run(args: &cli::PageArgs, output: &mut Output) -> Outcome {
     let paths = MemberPaths::find_readable_store(&args.store)?;
     let page = PageId::checked(args.number);
     let report = with_store(&paths.vfs, &paths.store, SCHEMA, |store| match page {

@@ -32,7 +32,7 @@ const COLUMNS: &[Column] = &[
 
 /// An extent, and the tree that uses it.
 #[derive(Serialize, Clone, Copy)]
-pub struct ExtentRow {
+pub(crate) struct ExtentRow {
     pub page: u64,
     pub pages: u64,
     pub tree: &'static str,
@@ -58,7 +58,7 @@ impl ExtentRow {
     }
 }
 
-pub fn run(args: &cli::PagesArgs, output: &mut Output) -> Outcome {
+pub(crate) fn run(args: &cli::PagesArgs, output: &mut Output) -> Outcome {
     let paths = MemberPaths::find_readable_store(&args.store)?;
     let only = args.tree.as_deref().map(find_tree).transpose()?;
     let (rows, findings) = with_store(&paths.vfs, &paths.store, SCHEMA, |store| {
@@ -93,7 +93,11 @@ pub fn run(args: &cli::PagesArgs, output: &mut Output) -> Outcome {
 }
 
 /// Returns all extents of one tree or of all, in the order of the file.
-pub fn extents(store: &Store, only: Option<&str>, findings: &mut Findings) -> Result<Vec<ExtentRow>, Error> {
+pub(crate) fn extents(
+    store: &Store,
+    only: Option<&str>,
+    findings: &mut Findings,
+) -> Result<Vec<ExtentRow>, Error> {
     let total: u64 = store.used_runs()?.map_or(0, |runs| runs.iter().map(|(_, n)| n).sum());
     let mut progress = Progress::new("walking the trees", ProgressUnit::Bytes, total * PAGE);
     let mut rows = Vec::new();

@@ -17,7 +17,7 @@ use crate::outcome::{Failure, Outcome};
 const VALUE_CHARS_MAX: usize = 60;
 
 /// Returns the bytes of a key on the command line.
-pub fn typed(text: &str, how: &KeySyntax) -> Outcome<Vec<u8>> {
+pub(super) fn typed(text: &str, how: &KeySyntax) -> Outcome<Vec<u8>> {
     if how.escaped {
         unescape(text).map_err(|error| Failure::Usage(error.to_string()))
     } else {
@@ -26,7 +26,7 @@ pub fn typed(text: &str, how: &KeySyntax) -> Outcome<Vec<u8>> {
 }
 
 /// Returns the range of all keys that begin with `prefix`, starting at `from`.
-pub fn range(prefix: &[u8], from: Vec<u8>) -> KeyRange {
+pub(super) fn range(prefix: &[u8], from: Vec<u8>) -> KeyRange {
     let mut end = prefix.to_vec();
     while end.pop_if(|last| *last == u8::MAX).is_some() {}
     let end = match end.last_mut() {
@@ -40,14 +40,14 @@ pub fn range(prefix: &[u8], from: Vec<u8>) -> KeyRange {
 }
 
 /// Returns the smallest key above `key`.
-pub fn after(key: &[u8]) -> Vec<u8> {
+pub(super) fn after(key: &[u8]) -> Vec<u8> {
     [key, b"\0"].concat()
 }
 
 impl GroupingArgs {
     /// Returns where each prefix of `key` ends, the shortest first. Delimiters at the start of the key belong to the
     /// first level.
-    pub fn ends(&self, key: &[u8]) -> Vec<usize> {
+    pub(crate) fn ends(&self, key: &[u8]) -> Vec<usize> {
         let mut utf8 = [0; 4];
         let delimiter = self.delimiter.encode_utf8(&mut utf8).as_bytes();
         let mut at = 0;
@@ -68,7 +68,7 @@ impl GroupingArgs {
 }
 
 /// Shortens a value to one line for a table.
-pub fn format_value(value: &[u8]) -> String {
+pub(crate) fn format_value(value: &[u8]) -> String {
     let text = escaped(&value[..value.len().min(4 * VALUE_CHARS_MAX)]);
     if text.chars().count() <= VALUE_CHARS_MAX && value.len() <= 4 * VALUE_CHARS_MAX {
         return text;
@@ -77,12 +77,12 @@ pub fn format_value(value: &[u8]) -> String {
 }
 
 /// Prints a lease as etcd's tools do, or nothing if the lease is 0.
-pub fn format_lease(lease: i64) -> String {
+pub(crate) fn format_lease(lease: i64) -> String {
     if lease == 0 { String::new() } else { format!("{lease:x}") }
 }
 
 /// A pair as JSON, with or without its value.
-pub struct PairJson<'p> {
+pub(crate) struct PairJson<'p> {
     pub kv: KvRef<'p>,
     pub value: bool,
 }
@@ -106,7 +106,7 @@ impl Serialize for PairJson<'_> {
 }
 
 /// A change as JSON.
-pub struct ChangeJson<'c> {
+pub(crate) struct ChangeJson<'c> {
     pub change: StoredChange<'c>,
     pub value: bool,
 }

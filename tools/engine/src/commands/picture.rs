@@ -14,7 +14,7 @@ use super::map::{FileMap, PageState};
 use crate::bytes::{percent, size};
 
 /// A picture on a terminal has at most this many lines.
-pub const TERMINAL_LINES: u64 = 32;
+pub(crate) const TERMINAL_LINES: u64 = 32;
 
 const SVG_CELLS: u64 = 128;
 const SVG_CELL: u64 = 6;
@@ -43,12 +43,12 @@ fn colours(state: PageState) -> (u8, &'static str) {
     }
 }
 
-pub fn palette(state: PageState) -> u8 {
+pub(crate) fn palette(state: PageState) -> u8 {
     colours(state).0
 }
 
 /// Returns the letter of a state. A tree gets the first letter of its name that no earlier tree has.
-pub fn glyph(state: PageState) -> char {
+pub(crate) fn glyph(state: PageState) -> char {
     match state {
         PageState::System => '#',
         PageState::Pending => '~',
@@ -67,7 +67,7 @@ fn letters() -> Vec<char> {
 }
 
 /// Returns the file as cells, row by row, at most `lines` rows of `width`, and the number of pages in a cell.
-pub fn cells(map: &FileMap, width: u64, lines: u64) -> (Vec<PageState>, u64) {
+pub(super) fn cells(map: &FileMap, width: u64, lines: u64) -> (Vec<PageState>, u64) {
     let pages_a_cell = map.file_pages.div_ceil(width * lines).max(1);
     let count = map.file_pages.div_ceil(pages_a_cell);
     let mut cells = Vec::new();
@@ -96,7 +96,7 @@ pub fn cells(map: &FileMap, width: u64, lines: u64) -> (Vec<PageState>, u64) {
 }
 
 /// Draws the file as an SVG picture with a legend.
-pub fn svg(map: &FileMap) -> String {
+pub(super) fn svg(map: &FileMap) -> String {
     let (cells, pages_a_cell) = cells(map, SVG_CELLS, SVG_CELLS);
     let rows = (cells.len() as u64).div_ceil(SVG_CELLS);
     let sums = map.sums();

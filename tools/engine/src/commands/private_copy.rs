@@ -25,11 +25,11 @@ use crate::progress::{Progress, ProgressUnit};
 const ROUNDS_MAX: u32 = 1_000;
 
 /// An empty temporary file with space for a copy.
-pub struct PrivateCopy(CheckpointCopy);
+pub(crate) struct PrivateCopy(CheckpointCopy);
 
 impl PrivateCopy {
     /// Makes the file in `dir`, which must have space for `stores` times the store, and a margin.
-    pub fn create(paths: &MemberPaths, dir: &Path, stores: u64) -> Outcome<PrivateCopy> {
+    pub(super) fn create(paths: &MemberPaths, dir: &Path, stores: u64) -> Outcome<PrivateCopy> {
         let store_bytes = Store::open(&paths.vfs, &paths.store, SCHEMA)?.file_pages() * PAGE;
         let needed = store_bytes * stores + store_bytes / 4;
         let space = vfs().room(dir).map_err(|e| Failure::io("use", dir, &e))?;
@@ -44,7 +44,11 @@ impl PrivateCopy {
     }
 
     /// Copies the newest checkpoint. Returns it, and with `with_log` the entries after it.
-    pub fn fill(mut self, paths: &MemberPaths, with_log: bool) -> Result<(Store, Option<LogPart>), Error> {
+    pub(super) fn fill(
+        mut self,
+        paths: &MemberPaths,
+        with_log: bool,
+    ) -> Result<(Store, Option<LogPart>), Error> {
         let mut progress = Progress::new("copying", ProgressUnit::Bytes, 0);
         let mut rounds = 1;
         loop {

@@ -28,7 +28,7 @@ use crate::progress::Progress;
 use crate::target::{self, NewDataDir};
 
 /// A store that is being filled. The directory is the last field, so that it goes after the files are closed.
-pub struct NewStore {
+pub(crate) struct NewStore {
     loader: Option<StoreLoader>,
     db: Db,
     install: InstallId,
@@ -40,19 +40,19 @@ fn refused(error: impl std::error::Error) -> Failure {
 }
 
 impl NewStore {
-    pub fn begin(dir: &Path, wal_dir: Option<&Path>, compact_revision: i64) -> Outcome<NewStore> {
+    pub(crate) fn begin(dir: &Path, wal_dir: Option<&Path>, compact_revision: i64) -> Outcome<NewStore> {
         let target = NewDataDir::begin(dir)?.with_log_in(wal_dir)?;
         let install = target::install()?;
         let db = Db::create(target.store(), SCHEMA, install, target::store_options())?;
         Ok(NewStore { loader: Some(StoreLoader::new(db.clone(), compact_revision)?), db, install, target })
     }
 
-    pub fn load<'c>(&mut self, changes: impl IntoIterator<Item = StoredChange<'c>>) -> Outcome<()> {
+    pub(crate) fn load<'c>(&mut self, changes: impl IntoIterator<Item = StoredChange<'c>>) -> Outcome<()> {
         Ok(self.loader.as_mut().expect("the load has not ended").load(changes)?)
     }
 
     /// Does the whole load from a point of a continuous backup.
-    pub async fn load_point(
+    pub(crate) async fn load_point(
         &mut self,
         reader: &BackupReader,
         point: &RestorePoint,
@@ -61,7 +61,7 @@ impl NewStore {
     }
 
     /// Returns the stored size of the live keys.
-    pub fn end_load(
+    pub(crate) fn end_load(
         &mut self,
         revision: i64,
         leases: &BTreeMap<i64, i64>,
@@ -72,11 +72,11 @@ impl NewStore {
         Ok(loader.finish(revision, leases, users, limits)?)
     }
 
-    pub fn hash(&self) -> Outcome<HashDone> {
+    pub(crate) fn hash(&self) -> Outcome<HashDone> {
         stopped::hash(self.db.clone(), 0)
     }
 
-    pub fn write_database(&self, version: Version, out: &mut dyn Write) -> Outcome<()> {
+    pub(crate) fn write_database(&self, version: Version, out: &mut dyn Write) -> Outcome<()> {
         let progress = parking_lot::Mutex::new(Progress::waiting("writing the snapshot"));
         let goes_on = move || {
             progress.lock().tick(0);
@@ -86,7 +86,7 @@ impl NewStore {
         image.and_then(|image| image.write(out)).map_err(refused)
     }
 
-    pub fn into_member(self, args: &cli::RestoreArgs, state: &str) -> Outcome<NewCluster> {
+    pub(crate) fn into_member(self, args: &cli::RestoreArgs, state: &str) -> Outcome<NewCluster> {
         let mut founding = ClusterPlan::from_args(args)?;
         founding.bind_to_state(state);
         let NewStore { db, install, target, .. } = self;

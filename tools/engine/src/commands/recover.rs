@@ -125,7 +125,7 @@ struct RecoveryReport {
     root_password_reset: bool,
 }
 
-pub fn run(
+pub(crate) fn run(
     dirs: &[cli::MemberArgs],
     new: Option<&cli::RestoreArgs>,
     root_password: Option<&str>,

@@ -20,7 +20,7 @@ use crate::bytes::{counted, escaped, put};
 use crate::outcome::{Failure, Outcome};
 use crate::output::{Column, left, right};
 
-pub const COLUMNS: &[Column] =
+pub(super) const COLUMNS: &[Column] =
     &[right("INDEX"), right("TERM"), left("USER"), left("REQUEST"), left("DETAILS")];
 
 const COMPARE: &str = "Compare";
@@ -30,7 +30,7 @@ const MEMBER_CHANGE: &str = "MemberChange";
 const INTERNAL: &str = "Internal";
 
 /// Refuses a name that is no kind of request.
-pub fn check_kinds(names: &[String]) -> Outcome<()> {
+pub(crate) fn check_kinds(names: &[String]) -> Outcome<()> {
     let known = CommandKind::ALL.into_iter().filter(|kind| *kind != CommandKind::Unknown);
     let kinds = Vec::from_iter(known.map(CommandKind::name).chain([MEMBER_CHANGE, INTERNAL]));
     match names.iter().find(|name| !kinds.iter().any(|kind| kind.eq_ignore_ascii_case(name))) {
@@ -44,7 +44,7 @@ pub fn check_kinds(names: &[String]) -> Outcome<()> {
 
 /// One request, or one part of a transaction.
 #[derive(Clone, Default)]
-pub struct RequestRow {
+pub(crate) struct RequestRow {
     index: u64,
     term: u64,
     user: String,
@@ -60,7 +60,7 @@ pub struct RequestRow {
 }
 
 /// Returns the rows of an entry. They have the values of puts only `with_values`.
-pub fn rows_of(entry: &Entry, with_values: bool) -> Vec<RequestRow> {
+pub(crate) fn rows_of(entry: &Entry, with_values: bool) -> Vec<RequestRow> {
     let mut row =
         RequestRow { index: entry.index, term: entry.term, request: INTERNAL, ..RequestRow::default() };
     if entry.kind != REQUEST {
@@ -84,7 +84,7 @@ pub fn rows_of(entry: &Entry, with_values: bool) -> Vec<RequestRow> {
 }
 
 /// Returns the leases that the puts of `entries` name, and that none of the entries has granted before.
-pub fn earlier_leases(entries: &[Entry]) -> BTreeSet<i64> {
+pub(crate) fn earlier_leases(entries: &[Entry]) -> BTreeSet<i64> {
     let mut granted = BTreeSet::from([0]);
     let mut earlier = BTreeSet::new();
     for entry in entries.iter().filter(|entry| entry.kind == REQUEST) {
@@ -185,12 +185,12 @@ impl RequestRow {
     }
 
     /// Returns false for a row that only reads, and for an entry without a request.
-    pub fn is_change(&self) -> bool {
+    pub(super) fn is_change(&self) -> bool {
         ![COMPARE, RANGE, INTERNAL].contains(&self.request)
     }
 
     /// Returns true if the row is of one of `kinds`, or these are empty.
-    pub fn is_of(&self, kinds: &[String]) -> bool {
+    pub(super) fn is_of(&self, kinds: &[String]) -> bool {
         let is_named = |name: &str| kinds.iter().any(|kind| kind.eq_ignore_ascii_case(name));
         kinds.is_empty()
             || is_named(self.request)
@@ -198,12 +198,12 @@ impl RequestRow {
     }
 
     /// Returns true if the row names a key with this prefix, or a range that has such keys.
-    pub fn touches(&self, prefix: &[u8]) -> bool {
+    pub(super) fn touches(&self, prefix: &[u8]) -> bool {
         let ends_after = self.range_end[..] == [0] || self.range_end[..] > *prefix;
         self.key.starts_with(prefix) || (self.key[..] < *prefix && ends_after)
     }
 
-    pub fn cells(&self) -> Vec<String> {
+    pub(super) fn cells(&self) -> Vec<String> {
         let request = if self.branch.is_empty() {
             self.request.into()
         } else {

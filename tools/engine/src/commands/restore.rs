@@ -45,7 +45,7 @@ struct RestoreReport {
     new_cluster: Option<NewCluster>,
 }
 
-pub fn run(args: &cli::RestoreArgs, output: &mut Output) -> Outcome {
+pub(crate) fn run(args: &cli::RestoreArgs, output: &mut Output) -> Outcome {
     check_bump(args, 0)?;
     let source = BackupSource::detect(&args.file)?;
     for note in source.notes() {

@@ -22,7 +22,7 @@ use crate::store_kind::StoreKind;
 
 const COLUMNS: &[Column] = &[right("REVISION"), right("BYTES"), left("VALUE")];
 
-pub struct RevisionContents {
+pub(crate) struct RevisionContents {
     store: Store,
     pub view: View,
 }
@@ -47,7 +47,7 @@ impl Serialize for RevisionJson<'_> {
 
 impl RevisionContents {
     /// Returns `None` for anything but a `RevisionStore`.
-    pub fn find(store: &cli::StoreDir, replay: &cli::ReplayArgs) -> Outcome<Option<RevisionContents>> {
+    pub(super) fn find(store: &cli::StoreDir, replay: &cli::ReplayArgs) -> Outcome<Option<RevisionContents>> {
         if MemberPaths::kind_at(&store.dir) != Some(StoreKind::Revisions) {
             return Ok(None);
         }
@@ -61,7 +61,7 @@ impl RevisionContents {
         Ok(Some(RevisionContents::read(&paths)?))
     }
 
-    pub fn read(paths: &MemberPaths) -> Result<RevisionContents, Error> {
+    pub(super) fn read(paths: &MemberPaths) -> Result<RevisionContents, Error> {
         let store = Store::open(&paths.vfs, &paths.store, REVISION_SCHEMA)?;
         let db = store.in_memory().map_err(|error| store.classify_error(error))?;
         if let Some(log) = &paths.log {
@@ -70,7 +70,7 @@ impl RevisionContents {
         Ok(RevisionContents { store, view: db.view() })
     }
 
-    pub fn dump(self, args: &cli::DumpArgs, output: &mut Output) -> Outcome {
+    pub(super) fn dump(self, args: &cli::DumpArgs, output: &mut Output) -> Outcome {
         if args.tree || !args.prefix.is_empty() {
             return Err(Failure::Usage("a RevisionStore has no keys: leave out --tree and --prefix".into()));
         }
@@ -94,7 +94,7 @@ impl RevisionContents {
         Ok(Soundness::Sound)
     }
 
-    pub fn get(self, args: &cli::GetArgs, output: &mut Output) -> Outcome {
+    pub(super) fn get(self, args: &cli::GetArgs, output: &mut Output) -> Outcome {
         let Some(revision) = args.key.parse().ok().filter(|_| args.at.is_none() && !args.history) else {
             let text = "a RevisionStore has no keys: give a revision as the key, without --at and --history";
             return Err(Failure::Usage(text.into()));

@@ -22,14 +22,14 @@ pub(super) const BCRYPT_COST: u32 = 10;
 /// bcrypt ignores all further bytes.
 const PASSWORD_BYTES_MAX: usize = 72;
 
-pub struct PasswordReset {
+pub(crate) struct PasswordReset {
     hash: String,
     writes: [RecordWrite; 2],
 }
 
 impl PasswordReset {
     /// Works out the change of `auth`. `state_id` names the state that `auth` belongs to.
-    pub fn new(auth: &Auth, state_id: &str, password: &str) -> Outcome<PasswordReset> {
+    pub(super) fn new(auth: &Auth, state_id: &str, password: &str) -> Outcome<PasswordReset> {
         if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) {
             return Err(Failure::Unable(format!(
                 "the new password must have 1 to {PASSWORD_BYTES_MAX} bytes"
@@ -54,18 +54,18 @@ impl PasswordReset {
         Ok(PasswordReset { hash, writes })
     }
 
-    pub fn hash(&self) -> &str {
+    pub(super) fn hash(&self) -> &str {
         &self.hash
     }
 
     /// Changes the new store in the directory `store`.
-    pub fn apply(self, store: &Path) -> Outcome<()> {
+    pub(super) fn apply(self, store: &Path) -> Outcome<()> {
         edit_store(store, |batch| write_records(batch, self.writes))
     }
 }
 
 /// Returns true if the user root has the role root.
-pub fn is_root_administrator(auth: &Auth) -> bool {
+pub(crate) fn is_root_administrator(auth: &Auth) -> bool {
     auth.users().any(|user| user.name == ROOT && user.roles.iter().any(|role| role == ROOT))
 }
 

@@ -57,7 +57,7 @@ struct ScrubPass<'p> {
     reread: u64,
 }
 
-pub fn run(args: &cli::ScrubArgs, output: &mut Output) -> Outcome {
+pub(crate) fn run(args: &cli::ScrubArgs, output: &mut Output) -> Outcome {
     let dir = MemberPaths::find_store(&args.store)?;
     let store = Store::open(&vfs(), &dir, SCHEMA)?;
     let total: u64 = store.used_runs()?.map_or(0, |runs| runs.iter().map(|(_, n)| n).sum());

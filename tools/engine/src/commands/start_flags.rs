@@ -21,7 +21,7 @@ const CLIENT_PORT: u16 = 2379;
 
 /// Returns the flags for the member that `args` describe, each as `--name=value`. `old` are the members of the old
 /// cluster.
-pub fn start_flags(args: &cli::RestoreArgs, old: &[Member]) -> Outcome<Vec<String>> {
+pub(super) fn start_flags(args: &cli::RestoreArgs, old: &[Member]) -> Outcome<Vec<String>> {
     let name = args.name.as_deref().unwrap_or(NAME);
     let peer_urls: Vec<String> = match &args.initial_cluster {
         Some(members) => parse_initial_cluster(members)

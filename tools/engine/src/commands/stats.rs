@@ -95,7 +95,7 @@ impl Serialize for PrefixStats {
     }
 }
 
-pub fn run(args: &cli::StatsArgs, output: &mut Output) -> Outcome {
+pub(crate) fn run(args: &cli::StatsArgs, output: &mut Output) -> Outcome {
     MemberContents::find(&args.store, &args.replay)?
         .complete(output, |contents, output| show(args, contents, output))
 }

@@ -22,7 +22,7 @@ use crate::member_paths::MemberPaths;
 use crate::outcome::{Failure, Outcome};
 use crate::{cli, target};
 
-pub fn shrink(store: &Path) -> Outcome<()> {
+pub(crate) fn shrink(store: &Path) -> Outcome<()> {
     // An open would erase the checkpoints that it has skipped, and the log may not replace them.
     let (db, _) = Db::open_if(store, SCHEMA, Options::default(), |found| match found.fell_back {
         false => Ok(()),
@@ -40,7 +40,7 @@ pub fn shrink(store: &Path) -> Outcome<()> {
     Ok(load::finish(&db)?)
 }
 
-pub fn hash_of_member(dir: &Path, revision: i64) -> Outcome<HashDone> {
+pub(crate) fn hash_of_member(dir: &Path, revision: i64) -> Outcome<HashDone> {
     let paths = MemberPaths::find(&cli::MemberArgs { dir: dir.to_owned(), wal_dir: None })?.with_keys()?;
     let store = Store::open(&paths.vfs, &paths.store, SCHEMA)?;
     let db = store.in_memory()?;
@@ -56,7 +56,7 @@ pub fn hash_of_member(dir: &Path, revision: i64) -> Outcome<HashDone> {
     hash(db, revision)
 }
 
-pub fn hash_of_database(file: &Path, scratch: &Path, revision: i64) -> Outcome<HashDone> {
+pub(crate) fn hash_of_database(file: &Path, scratch: &Path, revision: i64) -> Outcome<HashDone> {
     let source = EtcdDatabase::open(SnapshotFile::open(file, scratch)?.into_file());
     let source = source.map_err(|error| refused(file, error))?;
     let db = Db::create(scratch, SCHEMA, target::install()?, Options::default())?;

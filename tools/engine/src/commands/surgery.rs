@@ -75,12 +75,12 @@ pub(super) struct LostEntries {
 
 impl LostEntries {
     /// Returns the loss of all entries after `part`. The WAL is known to have reached `last_known`.
-    pub fn after(part: &LogPart, last_known: u64) -> LostEntries {
+    pub(super) fn after(part: &LogPart, last_known: u64) -> LostEntries {
         let from_index = part.last_index() + 1;
         LostEntries { from_index, to_index: (last_known >= from_index).then_some(last_known) }
     }
 
-    pub fn describe(self) -> String {
+    pub(super) fn describe(self) -> String {
         let LostEntries { from_index, to_index } = self;
         match to_index {
             Some(to) if to == from_index => format!("entry {to} of the log, and any behind it"),
@@ -216,7 +216,7 @@ fn entries(n: u64) -> String {
     if n == 1 { "1 entry".into() } else { format!("{} entries", grouped(n)) }
 }
 
-pub fn previous_slot(args: &cli::SurgeryArgs, output: &mut Output) -> Outcome {
+pub(crate) fn previous_slot(args: &cli::SurgeryArgs, output: &mut Output) -> Outcome {
     let case = SurgeryJob::begin(args)?;
     let left = CheckpointReport::from_store(&Store::open(&vfs(), &case.paths.store, SCHEMA)?)?;
     case.copy_store()?;
@@ -225,7 +225,7 @@ pub fn previous_slot(args: &cli::SurgeryArgs, output: &mut Output) -> Outcome {
     case.finish("previous-slot", SurgeryResult { left: Some(left), ..SurgeryResult::default() }, output)
 }
 
-pub fn rebuild_map(args: &cli::SurgeryArgs, output: &mut Output) -> Outcome {
+pub(crate) fn rebuild_map(args: &cli::SurgeryArgs, output: &mut Output) -> Outcome {
     let case = SurgeryJob::begin(args)?;
     case.copy_store()?;
     case.copy_log()?;
@@ -246,7 +246,7 @@ pub fn rebuild_map(args: &cli::SurgeryArgs, output: &mut Output) -> Outcome {
     )
 }
 
-pub fn cut_wal(args: &cli::SurgeryArgs, output: &mut Output) -> Outcome {
+pub(crate) fn cut_wal(args: &cli::SurgeryArgs, output: &mut Output) -> Outcome {
     let case = SurgeryJob::begin(args)?;
     let store = Store::open(&vfs(), &case.paths.store, SCHEMA)?;
     let meta = store.slot().meta.clone();

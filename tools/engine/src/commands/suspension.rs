@@ -20,20 +20,20 @@ const AUTH_REVISION_BUMP: u64 = 1_000_000_000;
 
 /// A user, and the roles that it no longer has.
 #[derive(Serialize)]
-pub struct SuspendedUser {
+pub(crate) struct SuspendedUser {
     pub name: String,
     pub roles: Vec<String>,
 }
 
 impl SuspendedUser {
-    pub fn add_to(&self, facts: &mut FactList) {
+    pub(super) fn add_to(&self, facts: &mut FactList) {
         facts
             .add("roles taken", format!("from {}: {}", self.name, escaped(self.roles.join(", ").as_bytes())));
     }
 }
 
 /// The users of one state that lose their roles.
-pub struct Suspension<'a> {
+pub(crate) struct Suspension<'a> {
     pub auth: &'a Auth,
     /// The name of a user that keeps them.
     pub spared: Option<&'a [u8]>,
@@ -45,14 +45,14 @@ impl Suspension<'_> {
         self.auth.users().filter(move |user| !user.roles.is_empty() && !is_spared(user))
     }
 
-    pub fn list(&self) -> Vec<SuspendedUser> {
+    pub(super) fn list(&self) -> Vec<SuspendedUser> {
         self.users()
             .map(|user| SuspendedUser { name: escaped(&user.name), roles: user.roles.clone() })
             .collect()
     }
 
     /// Takes the roles, and turns authentication on or off.
-    pub fn apply(&self, batch: &mut Batch<'_>, is_enabled: bool) -> Outcome<()> {
+    pub(super) fn apply(&self, batch: &mut Batch<'_>, is_enabled: bool) -> Outcome<()> {
         let users =
             self.users().map(|user| records::user_record(&User { roles: Vec::new(), ..user.clone() }));
         write_records(
@@ -62,7 +62,10 @@ impl Suspension<'_> {
     }
 }
 
-pub fn write_records(batch: &mut Batch<'_>, writes: impl IntoIterator<Item = RecordWrite>) -> Outcome<()> {
+pub(crate) fn write_records(
+    batch: &mut Batch<'_>,
+    writes: impl IntoIterator<Item = RecordWrite>,
+) -> Outcome<()> {
     for RecordWrite { key, value } in writes {
         batch.small_put(SmallTree::Auth, &key, value.expect("a record has a value"))?;
     }

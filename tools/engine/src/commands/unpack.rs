@@ -22,7 +22,7 @@ use crate::progress::{Progress, ProgressUnit};
 use crate::{cli, target};
 
 /// Finds a member's directories or a backup, or unpacks a snapshot.
-pub fn find_keys(args: &cli::MemberArgs) -> Outcome<MemberPaths> {
+pub(crate) fn find_keys(args: &cli::MemberArgs) -> Outcome<MemberPaths> {
     if args.dir.is_file()
         && args.wal_dir.is_none()
         && matches!(format_of(&args.dir)?, FileFormat::Bbolt | FileFormat::Gzip | FileFormat::Zip)

@@ -17,7 +17,7 @@ use crate::bytes::{base64, counted, unbase64};
 /// The field `auth` in the head of an export.
 #[derive(Serialize, Deserialize, Debug)]
 #[serde(deny_unknown_fields)]
-pub struct AuthJson {
+pub(crate) struct AuthJson {
     enabled: bool,
     revision: u64,
     users: Vec<UserJson>,
@@ -60,7 +60,7 @@ struct PermissionJson {
 
 /// The stats that `export` and `import` report.
 #[derive(Serialize, Clone, Copy, Default, Debug)]
-pub struct AuthSummary {
+pub(crate) struct AuthSummary {
     users: u64,
     roles: u64,
     auth_enabled: bool,
@@ -68,7 +68,7 @@ pub struct AuthSummary {
 
 /// Why the field `auth` cannot be imported.
 #[derive(Debug, thiserror::Error)]
-pub enum AuthError {
+pub(crate) enum AuthError {
     #[error("{0} is missing")]
     Missing(&'static str),
     #[error("{0}_base64 is no base64")]
@@ -81,14 +81,14 @@ pub enum AuthError {
 
 impl AuthJson {
     /// Returns `None` for a store that has neither users nor roles.
-    pub fn from_auth(auth: &Auth) -> Option<AuthJson> {
+    pub(crate) fn from_auth(auth: &Auth) -> Option<AuthJson> {
         let users: Vec<_> = auth.users().map(UserJson::from_user).collect();
         let roles: Vec<_> = auth.roles().map(RoleJson::from_role).collect();
         let is_used = !users.is_empty() || !roles.is_empty();
         is_used.then_some(AuthJson { enabled: auth.enabled(), revision: auth.revision(), users, roles })
     }
 
-    pub fn summary(&self) -> AuthSummary {
+    pub(super) fn summary(&self) -> AuthSummary {
         AuthSummary {
             users: self.users.len() as u64,
             roles: self.roles.len() as u64,
@@ -97,7 +97,7 @@ impl AuthJson {
     }
 
     /// Returns the pairs of the tree of auth records.
-    pub fn into_records(self) -> Result<Vec<(Vec<u8>, Bytes)>, AuthError> {
+    pub(crate) fn into_records(self) -> Result<Vec<(Vec<u8>, Bytes)>, AuthError> {
         check_names("user", self.users.iter().map(|user| &user.name))?;
         check_names("role", self.roles.iter().map(|role| &role.name))?;
         let is_root = |user: &UserJson| user.name == ROOT && user.roles.iter().any(|role| role == ROOT);
@@ -112,7 +112,7 @@ impl AuthJson {
 }
 
 impl AuthSummary {
-    pub fn describe(self) -> String {
+    pub(super) fn describe(self) -> String {
         let state = if self.auth_enabled { "on" } else { "off" };
         format!("{}, {}; authentication is {state}", counted(self.users, "user"), counted(self.roles, "role"))
     }

@@ -42,7 +42,7 @@ struct RecordRow<'r> {
     data: bool,
 }
 
-pub fn dump(args: &WalDumpArgs, output: &mut Output) -> Outcome {
+pub(crate) fn dump(args: &WalDumpArgs, output: &mut Output) -> Outcome {
     requests::check_kinds(args.requests.as_deref().unwrap_or_default())?;
     let (dir, paths) = MemberPaths::find_log(&args.records.place)?;
     let columns = if args.requests.is_some() { requests::COLUMNS } else { COLUMNS };
@@ -214,7 +214,7 @@ impl Serialize for RecordRow<'_> {
     }
 }
 
-pub fn verify(args: &cli::MemberArgs, output: &mut Output) -> Outcome {
+pub(crate) fn verify(args: &cli::MemberArgs, output: &mut Output) -> Outcome {
     let (dir, paths) = MemberPaths::find_log(args)?;
     let (report, damage) = log::check(&dir, paths.as_ref())?;
     let verdict = Soundness::from_damages(damage.len() as u64);

@@ -27,11 +27,11 @@ use prost::Message;
 use serde_json::Value;
 use tempfile::TempDir;
 
-pub const INSTALL: InstallId = InstallId(0x1257);
-pub const MEMBER_ID: u64 = 0x8e9e_05c5_2164_694d;
+pub(crate) const INSTALL: InstallId = InstallId(0x1257);
+pub(crate) const MEMBER_ID: u64 = 0x8e9e_05c5_2164_694d;
 
 /// What a command that needs a stopped member says about a running one.
-pub const REFUSED_BESIDE_A_MEMBER: &str = "engine: a member runs on store/member: stop it first\n\
+pub(crate) const REFUSED_BESIDE_A_MEMBER: &str = "engine: a member runs on store/member: stop it first\n\
     engine: nothing was made: remove the cause, and run the same command again\n";
 
 /// Kinds of WAL entries.
@@ -41,7 +41,7 @@ const MEMBERS: u8 = 2;
 /// A batch of the WAL has at most this many entries.
 const SYNC_EVERY: u64 = 25;
 
-pub struct World {
+pub(crate) struct World {
     pub temp: TempDir,
     pub db: Db,
     store: Store,
@@ -54,12 +54,12 @@ fn vfs() -> Arc<dyn Vfs> {
 }
 
 impl World {
-    pub fn new() -> World {
+    pub(crate) fn new() -> World {
         World::with(Options::default(), tempfile::tempdir().expect("a temporary directory"))
     }
 
     /// Makes the files in memory if the machine has /dev/shm. A sync costs nothing there, so the writer is fast.
-    pub fn in_memory(options: Options) -> World {
+    pub(crate) fn in_memory(options: Options) -> World {
         let memory = Path::new("/dev/shm");
         let temp = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() };
         World::with(options, temp.expect("a temporary directory"))
@@ -78,7 +78,7 @@ impl World {
     }
 
     /// Puts one key, as one WAL entry.
-    pub fn put(&mut self, key: &str, value: &[u8], lease: i64) {
+    pub(crate) fn put(&mut self, key: &str, value: &[u8], lease: i64) {
         let request = PutRequest {
             key: key.to_owned().into(),
             value: value.to_vec().into(),
@@ -93,7 +93,7 @@ impl World {
         batch.commit(index, 1).expect("commits");
     }
 
-    pub fn delete(&mut self, key: &str) {
+    pub(crate) fn delete(&mut self, key: &str) {
         let index = self.log(&Command::DeleteRange(DeleteRangeRequest {
             key: key.to_owned().into(),
             ..Default::default()
@@ -106,7 +106,7 @@ impl World {
     }
 
     /// Adds a voter to the cluster.
-    pub fn member(&mut self, id: u64) {
+    pub(crate) fn member(&mut self, id: u64) {
         let raft_attributes =
             RaftAttributes { peer_urls: vec![format!("http://old:{id}")], is_learner: false };
         let member = Member { id, raft_attributes: Some(raft_attributes), member_attributes: None };
@@ -125,7 +125,7 @@ impl World {
         batch.commit(index, 1).expect("commits");
     }
 
-    pub fn compact(&mut self, revision: i64) {
+    pub(crate) fn compact(&mut self, revision: i64) {
         let index = self.log(&Command::Compact(CompactionRequest { revision, physical: false }));
         let mut batch = self.store.batch().expect("begins");
         batch.compact(revision).expect("compacts");
@@ -133,7 +133,7 @@ impl World {
     }
 
     /// Purges everything that the compaction made unreadable; the next checkpoint frees its pages.
-    pub fn purge(&mut self) {
+    pub(crate) fn purge(&mut self) {
         let budget = PurgeBudget { entries: 1000, break_holds: false };
         while let PurgeProgress::More | PurgeProgress::Done(_) =
             self.store.purge_step(budget).expect("purges")
@@ -155,14 +155,14 @@ impl World {
         self.applied
     }
 
-    pub fn checkpoint(&self) {
+    pub(crate) fn checkpoint(&self) {
         let durable = self.wal.sync().expect("syncs").last_index;
         self.db.log_durable(durable);
         self.db.checkpoint().expect("makes a checkpoint");
     }
 
     /// Makes a small store with a bit of everything. Two entries of its WAL are not in its newest checkpoint.
-    pub fn sample() -> World {
+    pub(crate) fn sample() -> World {
         let mut world = World::new();
         for n in 0..1000 {
             let key = format!("registry/{}/item-{n:03}", ["pods", "leases", "nodes"][n % 3]);
@@ -191,7 +191,7 @@ impl World {
     }
 
     /// Ends the writer, and keeps the files.
-    pub fn stop(self) -> TempDir {
+    pub(crate) fn stop(self) -> TempDir {
         let World { temp, wal, .. } = self;
         wal.sync().expect("syncs");
         temp
@@ -199,7 +199,7 @@ impl World {
 }
 
 /// The result of a run of the binary.
-pub struct Ran {
+pub(crate) struct Ran {
     /// The arguments.
     pub asked: String,
     pub code: i32,
@@ -208,7 +208,7 @@ pub struct Ran {
 }
 
 /// Runs `engine` in `dir`.
-pub fn engine(dir: &Path, args: &[&str]) -> Ran {
+pub(crate) fn engine(dir: &Path, args: &[&str]) -> Ran {
     let output: Output = process::Command::new(env!("CARGO_BIN_EXE_engine"))
         .args(args)
         .current_dir(dir)
@@ -224,14 +224,14 @@ pub fn engine(dir: &Path, args: &[&str]) -> Ran {
 
 impl Ran {
     /// Checks the exit code, and returns the output.
-    pub fn with(self, code: i32) -> String {
+    pub(crate) fn with(self, code: i32) -> String {
         assert_eq!(self.code, code, "engine {}\nstdout:\n{}\nstderr:\n{}", self.asked, self.out, self.err);
         self.out
     }
 }
 
 /// Parses the lines that `--json` printed. Checks that `JSON.md` describes every field.
-pub fn json(out: &str) -> Vec<Value> {
+pub(crate) fn json(out: &str) -> Vec<Value> {
     let values: Vec<Value> = out.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
     values.iter().for_each(described);
     values
@@ -253,7 +253,7 @@ fn described(value: &Value) {
 }
 
 /// Masks the digits in some lines of the output, because they depend on where pages lie.
-pub fn masked(out: &str, heads: &[&str]) -> String {
+pub(crate) fn masked(out: &str, heads: &[&str]) -> String {
     let mask = |line: &str| {
         let mut masked = String::new();
         let mut digits = false;
@@ -276,10 +276,10 @@ pub fn masked(out: &str, heads: &[&str]) -> String {
 }
 
 /// For each file: its length, its time of change in seconds and nanoseconds, and the checksum of its content.
-pub type State = BTreeMap<PathBuf, (u64, i64, i64, u32)>;
+pub(crate) type State = BTreeMap<PathBuf, (u64, i64, i64, u32)>;
 
 /// Returns the state of all files below `dir`.
-pub fn state_of(dir: &Path) -> State {
+pub(crate) fn state_of(dir: &Path) -> State {
     let mut state = BTreeMap::new();
     for entry in fs::read_dir(dir).expect("a directory") {
         let path = entry.expect("an entry").path();
@@ -294,7 +294,7 @@ pub fn state_of(dir: &Path) -> State {
 }
 
 /// Returns the first page of each leaf of a tree, in order of key.
-pub fn leaves(dir: &Path, tree: &TreeDef) -> Vec<u64> {
+pub(crate) fn leaves(dir: &Path, tree: &TreeDef) -> Vec<u64> {
     let store = inspect::Store::open(&vfs(), &dir.join("store/member"), SCHEMA).expect("opens");
     let mut pages = Vec::new();
     let mut findings = inspect::Findings::default();
@@ -310,7 +310,7 @@ pub fn leaves(dir: &Path, tree: &TreeDef) -> Vec<u64> {
 }
 
 /// Flips one bit of a file.
-pub fn flip(path: &Path, at: u64) {
+pub(crate) fn flip(path: &Path, at: u64) {
     let mut bytes = fs::read(path).expect("reads");
     bytes[at as usize] ^= 0x20;
     fs::write(path, bytes).expect("writes");

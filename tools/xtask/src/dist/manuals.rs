@@ -25,7 +25,7 @@ const SHELLS: [(&str, &str, &str); 3] = [
     ("fish", "fish/vendor_completions.d/NAME.fish", "engine.fish"),
 ];
 
-pub fn make(release: &Release, engine_docs: &Path) -> Outcome<()> {
+pub(super) fn make(release: &Release, engine_docs: &Path) -> Outcome<()> {
     let share = release.tree.join("share");
     copy(&engine_docs.join("man1"), &share.join("man/man1"))?;
     for (shell, script_path, engine_script) in SHELLS {

@@ -35,7 +35,7 @@ pub fn fixture_path(name: &str) -> Outcome<PathBuf> {
 }
 
 impl Fixture {
-    pub fn is_current(&self) -> Outcome<bool> {
+    pub(super) fn is_current(&self) -> Outcome<bool> {
         if self.replacement().is_some() {
             return Ok(true);
         }
@@ -43,7 +43,7 @@ impl Fixture {
         Ok(stamp == Some(self.fingerprint()?))
     }
 
-    pub fn build(&self, timings: &Timings) -> Outcome<()> {
+    pub(super) fn build(&self, timings: &Timings) -> Outcome<()> {
         println!("==== setup: {}", self.name);
         let fingerprint = self.fingerprint()?;
         let home = home_of(self.name);

@@ -90,7 +90,7 @@ pub(crate) struct PendingTools {
 
 impl PendingTools {
     /// A failed build of a fixture ends nothing. Each test that needs it reports that, unless it could not run here anyway.
-    pub fn install(&self, timings: &Timings) -> Outcome<()> {
+    pub(crate) fn install(&self, timings: &Timings) -> Outcome<()> {
         install_all(&self.packages)?;
         for fixture in &self.fixtures {
             if let Err(error) = fixture.build(timings) {

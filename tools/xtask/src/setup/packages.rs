@@ -129,12 +129,12 @@ const fn package(
 }
 
 /// Returns true if the package with this name works.
-pub fn is_installed(name: &str) -> bool {
+pub(crate) fn is_installed(name: &str) -> bool {
     PACKAGES.iter().any(|package| package.name == name && package.is_installed())
 }
 
 /// Returns `PATH` with the private copies at its end.
-pub fn search_path() -> OsString {
+pub(crate) fn search_path() -> OsString {
     let mut path = env::var_os("PATH").unwrap_or_default();
     for bin in PACKAGES.iter().map(|each| home_of(each.name).join("bin")).filter(|bin| bin.is_dir()) {
         path.push(":");
@@ -144,29 +144,29 @@ pub fn search_path() -> OsString {
 }
 
 impl Package {
-    pub fn is_installed(&self) -> bool {
+    pub(super) fn is_installed(&self) -> bool {
         let mut probe = Command::new("sh");
         probe.args(["-c", self.probe]).current_dir(root()).env("PATH", search_path());
         succeeds(probe.stdout(Stdio::null()).stderr(Stdio::null()))
     }
 
-    pub fn is_indispensable(&self) -> bool {
+    pub(super) fn is_indispensable(&self) -> bool {
         INDISPENSABLE.contains(&self.name)
     }
 
     /// Returns true if the tool works afterwards.
-    pub fn install(&self) -> bool {
+    pub(super) fn install(&self) -> bool {
         println!("==== setup: {}", self.name);
         self.installers.iter().any(|installer| installer.run(&home_of(self.name)) && self.is_installed())
     }
 
     /// Says where the package would come from.
-    pub fn source(&self) -> String {
+    pub(super) fn source(&self) -> String {
         Vec::from_iter(self.installers.iter().map(Installer::source)).join(", or ")
     }
 
     /// Says how to get the package by hand.
-    pub fn remedy(&self) -> String {
+    pub(super) fn remedy(&self) -> String {
         let remedies = Vec::from_iter(self.installers.iter().map(Installer::remedy));
         format!("{} is missing. To install it, {}", self.name, remedies.join(", or "))
     }

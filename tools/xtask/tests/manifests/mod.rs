@@ -8,7 +8,7 @@ use std::fs;
 use std::path::Path;
 
 /// Returns the folder and the manifest of each member.
-pub fn members(workspace: &Path) -> Vec<(String, String)> {
+pub(crate) fn members(workspace: &Path) -> Vec<(String, String)> {
     let manifest = read(&workspace.join("Cargo.toml"));
     let (_, members) = manifest.split_once("\nmembers = [").expect("the workspace lists its members");
     let (members, _) = members.split_once(']').expect("the list ends");
@@ -16,10 +16,10 @@ pub fn members(workspace: &Path) -> Vec<(String, String)> {
     quoted_strings(members).map(with_manifest).collect()
 }
 
-pub fn read(file: &Path) -> String {
+pub(crate) fn read(file: &Path) -> String {
     fs::read_to_string(file).unwrap_or_else(|error| panic!("cannot read {}: {error}", file.display()))
 }
 
-pub fn quoted_strings(text: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn quoted_strings(text: &str) -> impl Iterator<Item = &str> {
     text.split('"').skip(1).step_by(2)
 }

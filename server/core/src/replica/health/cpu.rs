@@ -33,11 +33,11 @@ pub(super) fn is_clearly_later(own: usize, other: usize) -> bool {
 }
 
 impl CpuEvidence {
-    pub fn new(election_ticks: u64) -> CpuEvidence {
+    pub(super) fn new(election_ticks: u64) -> CpuEvidence {
         CpuEvidence { election_ticks, ..CpuEvidence::default() }
     }
 
-    pub fn tick(&mut self, now: u64, is_late: bool) {
+    pub(super) fn tick(&mut self, now: u64, is_late: bool) {
         let is_old = |at: &u64| now - at > LATE_TICK_MEMORY * self.election_ticks;
         if self.late_at.front().is_some_and(is_old) || (is_late && self.late_at.len() == LATE_TICKS_MAX) {
             self.late_at.pop_front();
@@ -51,16 +51,16 @@ impl CpuEvidence {
     }
 
     /// Returns whether none of the last few ticks was late.
-    pub fn is_punctual(&self) -> bool {
+    pub(crate) fn is_punctual(&self) -> bool {
         self.weight == 0
     }
 
-    pub fn is_starved(&self) -> bool {
+    pub(super) fn is_starved(&self) -> bool {
         self.weight == STARVED_WEIGHT
     }
 
     /// Returns the number of late ticks in the last minutes.
-    pub fn late_ticks(&self) -> usize {
+    pub(crate) fn late_ticks(&self) -> usize {
         self.late_at.len()
     }
 }

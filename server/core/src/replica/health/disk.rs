@@ -36,22 +36,22 @@ pub(super) struct DiskEvidence {
 }
 
 impl DiskEvidence {
-    pub fn new(election_ticks: u64) -> DiskEvidence {
+    pub(super) fn new(election_ticks: u64) -> DiskEvidence {
         DiskEvidence { election_ticks, ..DiskEvidence::default() }
     }
 
     #[inline]
-    pub fn ticks_behind(&self, persisted: u64) -> u64 {
+    pub(crate) fn ticks_behind(&self, persisted: u64) -> u64 {
         if persisted < self.worst_index { self.worst_ticks } else { 0 }
     }
 
     /// Returns the age of the oldest entry that was not synced at the last tick.
-    pub fn unsynced_ticks(&self) -> u64 {
+    pub(crate) fn unsynced_ticks(&self) -> u64 {
         self.samples.first().map_or(0, |sample| sample.own_ticks)
     }
 
     /// `announced` is the leader's commit index. In a starved process, the thread that syncs is late too.
-    pub fn tick(&mut self, log: LogPosition, announced: u64, is_starved: bool) {
+    pub(super) fn tick(&mut self, log: LogPosition, announced: u64, is_starved: bool) {
         self.lenient_ticks = self.lenient_ticks.saturating_sub(1);
         if self.samples.iter().any(|sample| sample.index <= log.persisted && sample.quorum_ticks > 0) {
             self.lenient_ticks = SLOW_QUORUM_MEMORY * self.election_ticks;

@@ -86,11 +86,11 @@ fn needed(others: &[u64]) -> usize {
 }
 
 impl LeaderEvidence {
-    pub fn new(election_ticks: u64) -> LeaderEvidence {
+    pub(super) fn new(election_ticks: u64) -> LeaderEvidence {
         LeaderEvidence { election_ticks, ..LeaderEvidence::default() }
     }
 
-    pub fn on_response(&mut self, peer: u64, report: HealthReport) {
+    pub(super) fn on_response(&mut self, peer: u64, report: HealthReport) {
         let follower = self.followers.entry(peer).or_default();
         follower.heard_at = Some(self.now);
         follower.report = report;
@@ -99,11 +99,11 @@ impl LeaderEvidence {
         }
     }
 
-    pub fn on_link_failure(&mut self, peer: u64) {
+    pub(crate) fn on_link_failure(&mut self, peer: u64) {
         self.followers.entry(peer).or_default().has_link_failed = true;
     }
 
-    pub fn tick(&mut self, log: LogPosition, symptoms: OwnSymptoms, others: &[u64]) {
+    pub(super) fn tick(&mut self, log: LogPosition, symptoms: OwnSymptoms, others: &[u64]) {
         self.now += 1;
         self.slow_ticks = if symptoms.ticks_behind > 0 {
             symptoms.stall_ticks_max.min(self.slow_ticks + 1)
@@ -121,19 +121,19 @@ impl LeaderEvidence {
         }
     }
 
-    pub fn stalled_timeouts(&self) -> u64 {
+    pub(crate) fn stalled_timeouts(&self) -> u64 {
         self.stalled_ticks / self.election_ticks
     }
 
     /// Returns the ticks since a quorum has responded, or has elected this member.
-    pub fn ticks_without_quorum(&self, others: &[u64]) -> u64 {
+    pub(crate) fn ticks_without_quorum(&self, others: &[u64]) -> u64 {
         let silence = |peer: &u64| self.now - self.follower(*peer).heard_at.unwrap_or(0);
         let mut silences = Vec::from_iter(others.iter().map(silence).chain([0]));
         silences.sort_unstable();
         silences[needed(others)]
     }
 
-    pub fn handover(&self, symptoms: OwnSymptoms, others: &[u64]) -> Option<Handover> {
+    pub(crate) fn handover(&self, symptoms: OwnSymptoms, others: &[u64]) -> Option<Handover> {
         let has_quorum_without_self = self.responsive(others).count() > needed(others);
         let any_voter = self.responsive(others).next();
         let fit_voter = self.responsive(others).find(|peer| self.is_fit(*peer));
@@ -171,7 +171,7 @@ impl LeaderEvidence {
     }
 
     /// A member that reports nothing is assessed only by its silence.
-    pub fn is_poor_successor(&self, peer: u64, own_connected_voters: usize) -> bool {
+    pub(crate) fn is_poor_successor(&self, peer: u64, own_connected_voters: usize) -> bool {
         let FollowerEvidence { heard_at, report, .. } = self.follower(peer);
         let is_silent = self.now - heard_at.unwrap_or(0) > SILENT_TICKS;
         is_silent

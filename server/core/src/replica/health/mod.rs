@@ -182,7 +182,7 @@ pub(super) struct HealthMonitor {
 }
 
 impl HealthMonitor {
-    pub fn new(election_ticks: usize) -> HealthMonitor {
+    pub(super) fn new(election_ticks: usize) -> HealthMonitor {
         let election_ticks = election_ticks as u64;
         HealthMonitor {
             election_ticks,
@@ -194,7 +194,7 @@ impl HealthMonitor {
 
     /// `persisted` is the last entry that is synced now, so a recovery shows before the next tick.
     #[inline]
-    pub fn health(&self, persisted: u64) -> Health {
+    pub(super) fn health(&self, persisted: u64) -> Health {
         let silent_ticks = self.now - self.contact_at;
         let ticks_behind = self.disk.ticks_behind(persisted);
         if silent_ticks > PARTITIONED_AFTER * self.election_ticks {
@@ -228,13 +228,13 @@ impl HealthMonitor {
     }
 
     /// Returns whether an idle leader needs an entry to compare its hung disk with those of the others.
-    pub fn needs_trial_entry(&self, log: LogPosition) -> bool {
+    pub(crate) fn needs_trial_entry(&self, log: LogPosition) -> bool {
         (self.host.has_hung_write && log.last == log.persisted)
             || (self.host.awaits_checkpoint && log.last == log.applied)
     }
 
     /// Returns what a follower reports to its leader.
-    pub fn report(&self, persisted: u64) -> HealthReport {
+    pub(super) fn report(&self, persisted: u64) -> HealthReport {
         let is_recent = |at| self.now - at <= PRE_VOTE_INTERVAL * self.election_ticks;
         // A connection outlives a partition by seconds. Only a pre-vote shows that the voter is really there.
         let hears_leaderless_voter = self.pre_vote_at.is_some_and(is_recent);
@@ -251,23 +251,23 @@ impl HealthMonitor {
     }
 
     /// Returns whether this member leads, and has evidence that the peer would lead badly.
-    pub fn is_poor_successor(&self, peer: u64) -> bool {
+    pub(crate) fn is_poor_successor(&self, peer: u64) -> bool {
         self.leading
             .as_ref()
             .is_some_and(|leading| leading.is_poor_successor(peer, self.host.connected_voters))
     }
 
     /// Returns whether this member has just given up the lead because its entries were lost.
-    pub fn distrusts_links(&self) -> bool {
+    pub(crate) fn distrusts_links(&self) -> bool {
         self.now < self.distrusts_links_until
     }
 
     #[inline]
-    pub fn commit_stall(&self) -> u64 {
+    pub(super) fn commit_stall(&self) -> u64 {
         self.leading.as_ref().map_or(0, LeaderEvidence::stalled_timeouts)
     }
 
-    pub fn on_leadership(&mut self, leads: bool) {
+    pub(crate) fn on_leadership(&mut self, leads: bool) {
         self.leading = leads.then(|| LeaderEvidence::new(self.election_ticks));
         self.pre_vote_at = None;
         if leads {
@@ -277,7 +277,7 @@ impl HealthMonitor {
         }
     }
 
-    pub fn on_host_status(&mut self, status: HostStatus) {
+    pub(crate) fn on_host_status(&mut self, status: HostStatus) {
         self.host = status;
         if status.is_receiving || status.is_receiving_snapshot {
             self.on_message();
@@ -285,12 +285,12 @@ impl HealthMonitor {
     }
 
     #[inline]
-    pub fn on_message(&mut self) {
+    pub(crate) fn on_message(&mut self) {
         self.message_at = self.now;
     }
 
     /// `leader` is 0 if this member has just been elected.
-    pub fn on_contact(&mut self, leader: u64) {
+    pub(crate) fn on_contact(&mut self, leader: u64) {
         if leader != self.heard_leader {
             self.uplink_blocked_until = 0;
         }
@@ -306,7 +306,7 @@ impl HealthMonitor {
     }
 
     /// Follows a long silence on the connection for entries to `peer`.
-    pub fn on_link_blocked(&mut self, peer: u64) {
+    pub(crate) fn on_link_blocked(&mut self, peer: u64) {
         self.on_link_failure(peer);
         // A leader that was paused or unreachable has been silent on every connection.
         let has_heard_leader =
@@ -316,27 +316,27 @@ impl HealthMonitor {
         }
     }
 
-    pub fn on_expected_index(&mut self, index: u64) {
+    pub(crate) fn on_expected_index(&mut self, index: u64) {
         self.expected = index;
     }
 
-    pub fn on_pre_vote(&mut self) {
+    pub(crate) fn on_pre_vote(&mut self) {
         self.pre_vote_at = Some(self.now);
     }
 
-    pub fn on_heartbeat_response(&mut self, peer: u64, report: HealthReport) {
+    pub(crate) fn on_heartbeat_response(&mut self, peer: u64, report: HealthReport) {
         if let Some(leading) = &mut self.leading {
             leading.on_response(peer, report);
         }
     }
 
-    pub fn on_link_failure(&mut self, peer: u64) {
+    pub(crate) fn on_link_failure(&mut self, peer: u64) {
         if let Some(leading) = &mut self.leading {
             leading.on_link_failure(peer);
         }
     }
 
-    pub fn tick(&mut self, log: LogPosition) {
+    pub(super) fn tick(&mut self, log: LogPosition) {
         self.now += 1;
         self.cpu.tick(self.now, self.host.is_late);
         let is_stuck = log.applied == self.applied && log.applied < log.committed.min(log.persisted);
@@ -362,7 +362,7 @@ impl HealthMonitor {
     }
 
     /// Follows [`HealthMonitor::tick`] on the leader. `others` are the other voters, the best successor first.
-    pub fn tick_as_leader(
+    pub(crate) fn tick_as_leader(
         &mut self,
         log: LogPosition,
         others: &[u64],

@@ -22,7 +22,7 @@ pub(in crate::replica) struct HealthReport {
 }
 
 impl HealthReport {
-    pub fn encode(self) -> u64 {
+    pub(crate) fn encode(self) -> u64 {
         let byte = |count: usize| u8::try_from(count).unwrap_or(u8::MAX);
         let connected_voters = self.connected_voters.map_or(0, |count| byte(count + 1));
         let flags = u8::from(self.is_fit)
@@ -32,7 +32,7 @@ impl HealthReport {
     }
 
     /// Ignores the bits that a later version may use.
-    pub fn decode(index: u64) -> HealthReport {
+    pub(crate) fn decode(index: u64) -> HealthReport {
         let [flags, reached_voters, connected_voters, late_ticks, ..] = index.to_le_bytes();
         HealthReport {
             is_fit: flags & 1 != 0,

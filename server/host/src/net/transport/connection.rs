@@ -86,7 +86,7 @@ impl ConnectionState {
         self.requests.load(Relaxed) / BEGUN
     }
 
-    pub fn answered_with_message(&self) {
+    pub(crate) fn answered_with_message(&self) {
         if !self.served.load(Relaxed) {
             self.served.store(true, Relaxed);
         }
@@ -138,7 +138,7 @@ impl ConnectionState {
         self.retirement.get().cloned()
     }
 
-    pub fn condemn(&self) {
+    pub(crate) fn condemn(&self) {
         self.condemned.store(true, Relaxed);
     }
 

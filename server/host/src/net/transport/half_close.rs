@@ -47,7 +47,7 @@ impl<S> Clone for SharedStream<S> {
 }
 
 impl<S> SharedStream<S> {
-    pub fn new(stream: S, connection: Arc<ConnectionState>) -> SharedStream<S> {
+    pub(super) fn new(stream: S, connection: Arc<ConnectionState>) -> SharedStream<S> {
         SharedStream(Arc::new(Mutex::new(ReadAhead {
             stream,
             connection,
@@ -63,7 +63,7 @@ impl<S> SharedStream<S> {
 
 impl<S: AsyncRead + Unpin> SharedStream<S> {
     /// Returns why the client counts as gone. The task must poll this after each time that it has polled hyper.
-    pub async fn until_client_is_gone(&self) -> io::Error {
+    pub(crate) async fn until_client_is_gone(&self) -> io::Error {
         poll_fn(|context| self.state().poll_gone(context)).await
     }
 }

@@ -19,9 +19,9 @@ use std::{
 use tokio::time::{Instant, Sleep, sleep};
 
 /// A client may read nothing of a response for this long.
-pub const UNREAD_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const UNREAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// The same if other clients wait for memory.
-pub const CONTENDED_UNREAD_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const CONTENDED_UNREAD_TIMEOUT: Duration = Duration::from_secs(1);
 /// The same if only responses of the same connection wait, and for a watch if other clients wait.
 pub(super) const IDLE_HOLD_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time between two checks.

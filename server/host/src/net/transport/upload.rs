@@ -156,7 +156,7 @@ impl From<Incoming> for IncomingBody {
 }
 
 impl PipeWriter {
-    pub fn push(&self, bytes: &[u8]) {
+    pub(super) fn push(&self, bytes: &[u8]) {
         let has_reader = Arc::strong_count(&self.0) > 1;
         self.change(|pipe| {
             pipe.buffer.extend_from_slice(bytes);
@@ -167,13 +167,13 @@ impl PipeWriter {
         });
     }
 
-    pub fn complete(&self) {
+    pub(super) fn complete(&self) {
         self.change(|pipe| pipe.state = PipeState::Complete);
     }
 
     /// Returns how many bytes the reader has taken since the last call, and how many more it waits for. Returns
     /// `None` if nothing has changed. With `will_poll`, no change wakes the connection before its next call.
-    pub fn progress(&self, will_poll: bool) -> Option<(usize, usize)> {
+    pub(super) fn progress(&self, will_poll: bool) -> Option<(usize, usize)> {
         let mut pipe = self.0.lock();
         pipe.will_be_polled = will_poll;
         if pipe.is_reported {

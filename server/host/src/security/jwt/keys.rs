@@ -95,7 +95,7 @@ pub enum KeyError {
 }
 
 /// The keys of one method.
-pub struct JwtKeys {
+pub(crate) struct JwtKeys {
     signer: Option<SigningKey>,
     verifier: VerifyingKey,
 }
@@ -113,7 +113,7 @@ enum VerifyingKey {
 }
 
 impl JwtKeys {
-    pub fn load(config: &JwtConfig) -> Result<JwtKeys, KeyError> {
+    pub(super) fn load(config: &JwtConfig) -> Result<JwtKeys, KeyError> {
         let algorithm = config.method.algorithm();
         if let SigningAlgorithm::Hmac(algorithm) = algorithm {
             // For an HMAC, the bytes of the file are the key. They can be any bytes.
@@ -154,12 +154,12 @@ impl JwtKeys {
         Ok(JwtKeys { signer, verifier: VerifyingKey::Public(verifier) })
     }
 
-    pub fn signs(&self) -> bool {
+    pub(super) fn signs(&self) -> bool {
         self.signer.is_some()
     }
 
     /// Signs the bytes. Returns `None` without a private key.
-    pub fn sign(&self, bytes: &[u8]) -> Option<Vec<u8>> {
+    pub(super) fn sign(&self, bytes: &[u8]) -> Option<Vec<u8>> {
         let random = SystemRandom::new();
         Some(match self.signer.as_ref()? {
             SigningKey::Hmac(key) => hmac::sign(key, bytes).as_ref().to_vec(),
@@ -173,7 +173,7 @@ impl JwtKeys {
         })
     }
 
-    pub fn verify(&self, bytes: &[u8], signature: &[u8]) -> bool {
+    pub(super) fn verify(&self, bytes: &[u8], signature: &[u8]) -> bool {
         match &self.verifier {
             VerifyingKey::Hmac(key) => hmac::verify(key, bytes, signature).is_ok(),
             VerifyingKey::Public(key) => key.verify_sig(bytes, signature).is_ok(),

@@ -46,7 +46,7 @@ pub struct Authority {
     key: KeyPair,
 }
 
-pub fn pem_of(certificate: &[u8]) -> String {
+pub(crate) fn pem_of(certificate: &[u8]) -> String {
     let text = STANDARD.encode(certificate);
     let lines = Vec::from_iter(text.as_bytes().chunks(PEM_COLUMNS).map(String::from_utf8_lossy));
     format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))

@@ -23,7 +23,7 @@ pub fn authority(common_name: &str) -> CertificateParams {
 }
 
 /// Returns a CA of `cairn init`. It may cross-sign its successor.
-pub fn cluster_authority(common_name: &str) -> CertificateParams {
+pub(crate) fn cluster_authority(common_name: &str) -> CertificateParams {
     let mut params = authority(common_name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     valid_always(&mut params);
@@ -46,7 +46,7 @@ pub fn leaf(
 }
 
 /// rcgen's default serial number is a hash of the key, which a renewal keeps.
-pub fn random_serial() -> SerialNumber {
+pub(crate) fn random_serial() -> SerialNumber {
     fastrand::u64(1..1 << 63).into()
 }
 

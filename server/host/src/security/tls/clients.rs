@@ -17,7 +17,7 @@ use rustls::{
 
 /// The checks of one listener.
 #[derive(Debug)]
-pub struct ClientVerifier {
+pub(crate) struct ClientVerifier {
     pub authorities: TrustStore,
     pub policy: CertificatePolicy,
     /// True if certificates that are only for clients are refused.

@@ -59,7 +59,7 @@ pub(super) struct ClientExpiries {
 }
 
 impl ClientExpiries {
-    pub fn record(&mut self, facts: &CertificateInfo) {
+    pub(super) fn record(&mut self, facts: &CertificateInfo) {
         let name = &facts.common_name;
         if let Some(earlier_s) = self.by_name.insert(name.clone(), facts.not_after_s) {
             self.by_end.remove(&(earlier_s, name.clone()));
@@ -73,7 +73,7 @@ impl ClientExpiries {
     }
 
     /// Returns the certificate that expires first.
-    pub fn first(&mut self, now_s: i64) -> Option<CertificateExpiry> {
+    pub(super) fn first(&mut self, now_s: i64) -> Option<CertificateExpiry> {
         while self.by_end.first()?.0 < now_s - CLIENT_RETENTION_S {
             let (_, name) = self.by_end.pop_first()?;
             self.by_name.remove(&name);

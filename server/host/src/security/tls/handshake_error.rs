@@ -69,7 +69,7 @@ impl HandshakeError {
     }
 
     /// For a certificate that does not name the address that it comes from (TL-5).
-    pub fn of_address(error: String, facts: CertificateInfo) -> HandshakeError {
+    pub(crate) fn of_address(error: String, facts: CertificateInfo) -> HandshakeError {
         HandshakeError {
             cause: HandshakeCause::OtherAddress,
             facts: Some(facts),
@@ -79,7 +79,7 @@ impl HandshakeError {
 
     /// Adds the host that the client asked for.
     #[must_use]
-    pub fn with_server_name(self, server_name: &str) -> HandshakeError {
+    pub(crate) fn with_server_name(self, server_name: &str) -> HandshakeError {
         HandshakeError { server_name: server_name.to_owned(), ..self }
     }
 

@@ -16,7 +16,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 /// The revoked certificates, and the allowed subjects.
 #[derive(Debug)]
-pub struct CertificatePolicy {
+pub(crate) struct CertificatePolicy {
     /// The serial numbers of revoked certificates.
     pub revoked: BTreeSet<Vec<u8>>,
     pub allowed: AllowedSubjects,
@@ -24,7 +24,7 @@ pub struct CertificatePolicy {
 
 /// Why a verified certificate is refused, in etcd's words.
 #[derive(Debug, thiserror::Error)]
-pub enum PolicyViolation {
+pub(crate) enum PolicyViolation {
     #[error("transport: certificate serial {0} revoked")]
     Revoked(String),
     #[error("client certificate authentication failed")]
@@ -55,7 +55,7 @@ pub fn revocation_of(tls: &Arc<ListenerTls>, chain: &[CertificateDer<'_>]) -> Bo
 
 impl CertificatePolicy {
     /// Checks a verified certificate and the others of its chain.
-    pub fn check(
+    pub(crate) fn check(
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],

@@ -16,7 +16,7 @@ use tracing::debug;
 const NAMES_MAX: usize = 64;
 
 /// Returns the names, or none if no DNS server is known or answers.
-pub async fn names_of(address: IpAddr) -> Vec<String> {
+pub(super) async fn names_of(address: IpAddr) -> Vec<String> {
     let found = lookup_names(address).await;
     found
         .inspect_err(|error| debug!(%address, %error, "cannot find the names of an address"))

@@ -14,7 +14,7 @@ use rustls::{
 
 /// Accepts a certificate from a trusted CA for the dialled host.
 #[derive(Debug)]
-pub struct ServerVerifier {
+pub(crate) struct ServerVerifier {
     pub authorities: TrustStore,
     pub policy: CertificatePolicy,
 }

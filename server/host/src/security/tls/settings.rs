@@ -126,7 +126,7 @@ const OFFERED: [(&str, CipherSuite); 6] = [
     ("TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256", CipherSuite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256),
 ];
 
-pub fn is_aes128(suite: CipherSuite) -> bool {
+pub(crate) fn is_aes128(suite: CipherSuite) -> bool {
     matches!(
         suite,
         CipherSuite::TLS13_AES_128_GCM_SHA256
@@ -136,7 +136,7 @@ pub fn is_aes128(suite: CipherSuite) -> bool {
 }
 
 /// Returns true if ChaCha20 is the first known cipher in the list. A client without AES instructions sends it first.
-pub fn prefers_chacha(suites: &[CipherSuite]) -> bool {
+pub(crate) fn prefers_chacha(suites: &[CipherSuite]) -> bool {
     use CipherSuite as S;
     let of_ours = suites.iter().find(|suite| {
         matches!(suite, S::TLS13_AES_128_GCM_SHA256 | S::TLS13_AES_256_GCM_SHA384)

@@ -14,12 +14,12 @@ use futures_util::future::join_all;
 use std::time::Duration;
 
 /// The path of the question.
-pub const DISK_SPACE: &str = "/members/room";
+pub(crate) const DISK_SPACE: &str = "/members/room";
 pub(crate) const FULL: &str = "full\n";
 
 /// Returns the peers that have room. `from` is the member that asks. A peer that does not answer within `timeout` is
 /// left out.
-pub async fn peers_with_space(
+pub(crate) async fn peers_with_space(
     dialer: &PeerDialer,
     cluster: ClusterId,
     from: MemberId,

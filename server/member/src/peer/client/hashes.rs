@@ -21,13 +21,13 @@ use serde_json::{Value, json};
 use std::time::Duration;
 
 /// A peer and its URLs.
-pub struct PeerAddress {
+pub(crate) struct PeerAddress {
     pub id: u64,
     pub urls: Vec<String>,
 }
 
 /// Returns all members except this one.
-pub fn other_members(cluster: &ClusterView, own: u64) -> Vec<PeerAddress> {
+pub(crate) fn other_members(cluster: &ClusterView, own: u64) -> Vec<PeerAddress> {
     let others = cluster.members.iter().filter(|member| member.id != own);
     let addresses = others.map(|member| {
         let urls = member.raft_attributes.as_ref().map(|attributes| attributes.peer_urls.clone());
@@ -39,7 +39,7 @@ pub fn other_members(cluster: &ClusterView, own: u64) -> Vec<PeerAddress> {
 /// Which hash is asked for. Without this choice a peer may answer with the hash that a compaction left. That hash can
 /// differ from the hash that the store gives now (HASH-9, HASH-10).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum HashKind {
+pub(crate) enum HashKind {
     /// The hash that a compaction left, or none.
     Remembered,
     /// The hash that the store gives now.
@@ -47,7 +47,7 @@ pub enum HashKind {
 }
 
 /// A question to peers.
-pub struct HashQuery {
+pub(crate) struct HashQuery {
     pub dialer: PeerDialer,
     pub cluster: ClusterId,
     /// The member that asks.

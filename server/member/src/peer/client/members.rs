@@ -9,7 +9,6 @@ use crate::peer::transport::{
     dialer::{ConnectError, PeerDialer},
     headers::PeerIdentity,
     http::{self, PeerResponse},
-    timeouts::PeerTimeouts,
 };
 use ::http::{HeaderName, Method, StatusCode};
 use bytes::Bytes;
@@ -80,20 +79,6 @@ pub async fn fetch_members(
             response.status
         )))
     })
-}
-
-/// Asks the leader at `url` to promote a learner.
-///
-/// # Errors
-/// If the leader does not answer.
-pub async fn request_promotion(
-    dialer: &PeerDialer,
-    url: &str,
-    identity: Option<PeerIdentity>,
-    id: u64,
-    token: Option<&str>,
-) -> Result<PeerResponse, ConnectError> {
-    request_promotion_within(dialer, url, identity, id, token, PeerTimeouts::default().silence()).await
 }
 
 pub(crate) async fn request_promotion_within(

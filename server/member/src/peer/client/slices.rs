@@ -49,11 +49,14 @@ pub(crate) struct SliceClient {
 }
 
 impl SliceClient {
-    pub async fn statuses(&self, peers: &[PeerAddress]) -> Vec<(u64, Result<ComparisonStatus, HashError>)> {
+    pub(crate) async fn statuses(
+        &self,
+        peers: &[PeerAddress],
+    ) -> Vec<(u64, Result<ComparisonStatus, HashError>)> {
         self.request_all(peers, Value::Null, read_status).await
     }
 
-    pub async fn hashes(
+    pub(crate) async fn hashes(
         &self,
         peers: &[PeerAddress],
         slice: &RevisionSlice,

@@ -31,7 +31,7 @@ pub async fn fetch_versions(dialer: &PeerDialer, url: &str, timeout: Duration) -
 }
 
 /// Asks all these peers at once, each at the first of its URLs that answers.
-pub async fn fetch_all_versions(
+pub(crate) async fn fetch_all_versions(
     dialer: &PeerDialer,
     peers: &[PeerAddress],
     timeout: Duration,

@@ -44,7 +44,7 @@ pub(super) struct RemoteWatch {
 
 impl RemoteWatch {
     /// Returns `None` if no peer takes the watchers now.
-    pub async fn open(shared: &SharedState, watch: &ForwardedWatch) -> Option<RemoteWatch> {
+    pub(super) async fn open(shared: &SharedState, watch: &ForwardedWatch) -> Option<RemoteWatch> {
         let routing = &shared.cluster.routing;
         let timeouts = shared.options.peer_timeouts();
         let upstream = routing.upstream_after_search().await?;
@@ -61,7 +61,7 @@ impl RemoteWatch {
     }
 
     /// The caller may drop this future. The peer then has not seen `input`.
-    pub async fn next(&mut self, input: Option<&WatchInput>) -> RemoteEvent {
+    pub(super) async fn next(&mut self, input: Option<&WatchInput>) -> RemoteEvent {
         if let Some(inputs) = &self.inputs {
             let sending =
                 input.map(|input| async { inputs.reserve().await.map(|slot| slot.send(frame(input))) });

@@ -139,7 +139,7 @@ impl MovableWatch {
 }
 
 impl WatchOwner {
-    pub fn open_stream(&self) -> WatchStream {
+    pub(crate) fn open_stream(&self) -> WatchStream {
         let stream = WatchStream::open(self.shared.clone(), self.client.clone());
         stream.set_address(self.address.clone());
         stream

@@ -33,7 +33,7 @@ pub(super) struct LimitFilter {
 
 impl LimitFilter {
     /// Removes the entries that the peer must not get.
-    pub fn apply(&mut self, shared: &Arc<SharedState>, peer: MemberId, messages: &mut [PeerMessage]) {
+    pub(super) fn apply(&mut self, shared: &Arc<SharedState>, peer: MemberId, messages: &mut [PeerMessage]) {
         let knows_limits = shared.peers.features.knows_limits(peer.0);
         if knows_limits == Some(true) {
             return;

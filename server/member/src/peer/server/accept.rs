@@ -52,12 +52,12 @@ use std::{
 use tokio::{sync::mpsc, time::timeout};
 
 /// Returns whether `path` belongs to the peer service.
-pub fn is_ours(path: &str) -> bool {
+pub(super) fn is_ours(path: &str) -> bool {
     path == RAFT_STREAM || path == SNAPSHOT || path == RESEND
 }
 
 /// Serves a request of a peer.
-pub async fn serve(
+pub(super) async fn serve(
     member: &Member,
     address: &str,
     mut request: Request<IncomingBody>,

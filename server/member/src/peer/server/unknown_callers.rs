@@ -36,7 +36,7 @@ enum PeerLookup {
 }
 
 /// Admits or refuses a caller that is neither a member nor a removed member, as far as this member has applied.
-pub async fn admit_unknown(
+pub(crate) async fn admit_unknown(
     shared: &Arc<SharedState>,
     address: &str,
     hello: &Hello,

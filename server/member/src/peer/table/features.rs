@@ -24,7 +24,7 @@ pub(crate) struct PeerFeatures {
 
 impl PeerFeatures {
     /// Remembers whether a member's handshake said that it names itself.
-    pub fn set_names_itself(&self, from: u64, names_itself: bool) {
+    pub(crate) fn set_names_itself(&self, from: u64, names_itself: bool) {
         let mut named = self.named.lock();
         if names_itself {
             named.insert(from)
@@ -33,76 +33,76 @@ impl PeerFeatures {
         };
     }
 
-    pub fn names_itself(&self, id: u64) -> bool {
+    pub(crate) fn names_itself(&self, id: u64) -> bool {
         self.named.lock().contains(&id)
     }
 
     /// Remembers whether a member's handshake said that it knows limits.
-    pub fn set_knows_limits(&self, from: u64, knows_limits: bool) {
+    pub(crate) fn set_knows_limits(&self, from: u64, knows_limits: bool) {
         self.knows_limits.lock().insert(from, knows_limits);
     }
 
     /// Returns `None` for a member that has not called since this one started.
-    pub fn knows_limits(&self, id: u64) -> Option<bool> {
+    pub(crate) fn knows_limits(&self, id: u64) -> Option<bool> {
         self.knows_limits.lock().get(&id).copied()
     }
 
-    pub fn set_knows_history(&self, from: u64, knows_history: bool) {
+    pub(crate) fn set_knows_history(&self, from: u64, knows_history: bool) {
         self.knows_history.lock().insert(from, knows_history);
     }
 
     /// Returns false also for a member that has not called since this one started.
-    pub fn knows_history(&self, id: u64) -> bool {
+    pub(crate) fn knows_history(&self, id: u64) -> bool {
         self.knows_history.lock().get(&id) == Some(&true)
     }
 
-    pub fn set_knows_registry(&self, from: u64, knows_registry: bool) {
+    pub(crate) fn set_knows_registry(&self, from: u64, knows_registry: bool) {
         self.knows_registry.lock().insert(from, knows_registry);
     }
 
     /// Returns `None` for a member that has not called since this one started.
-    pub fn knows_registry(&self, id: u64) -> Option<bool> {
+    pub(crate) fn knows_registry(&self, id: u64) -> Option<bool> {
         self.knows_registry.lock().get(&id).copied()
     }
 
-    pub fn set_knows_abort(&self, from: u64, knows_abort: bool) {
+    pub(crate) fn set_knows_abort(&self, from: u64, knows_abort: bool) {
         self.knows_abort.lock().insert(from, knows_abort);
     }
 
     /// Returns `None` for a member that has not called since this one started.
-    pub fn knows_abort(&self, id: u64) -> Option<bool> {
+    pub(crate) fn knows_abort(&self, id: u64) -> Option<bool> {
         self.knows_abort.lock().get(&id).copied()
     }
 
-    pub fn set_knows_targets(&self, from: u64, knows_targets: bool) {
+    pub(crate) fn set_knows_targets(&self, from: u64, knows_targets: bool) {
         self.knows_targets.lock().insert(from, knows_targets);
     }
 
     /// Returns false also for a member that has not called since this one started.
-    pub fn knows_targets(&self, id: u64) -> bool {
+    pub(crate) fn knows_targets(&self, id: u64) -> bool {
         self.knows_targets.lock().get(&id) == Some(&true)
     }
 
-    pub fn set_knows_compression(&self, from: u64, knows_compression: bool) {
+    pub(crate) fn set_knows_compression(&self, from: u64, knows_compression: bool) {
         self.knows_compression.lock().insert(from, knows_compression);
     }
 
     /// Returns `None` for a member that has not called since this one started.
-    pub fn knows_compression(&self, id: u64) -> Option<bool> {
+    pub(crate) fn knows_compression(&self, id: u64) -> Option<bool> {
         self.knows_compression.lock().get(&id).copied()
     }
 
-    pub fn set_leader_priority(&self, from: u64, priority: i64) {
+    pub(crate) fn set_leader_priority(&self, from: u64, priority: i64) {
         self.leader_priorities.lock().insert(from, priority);
     }
 
     /// Returns `None` for a member that has not called since this one started.
-    pub fn leader_priority(&self, id: u64) -> Option<i64> {
+    pub(crate) fn leader_priority(&self, id: u64) -> Option<i64> {
         self.leader_priorities.lock().get(&id).copied()
     }
 
     /// Returns whether all other members are known to name themselves.
-    pub fn all_name_themselves(&self, members: &Members, own: u64) -> bool {
+    pub(crate) fn all_name_themselves(&self, members: &Members, own: u64) -> bool {
         members.iter().all(|member| member.id == own || self.names_itself(member.id))
     }
 }

@@ -16,16 +16,16 @@ use tokio::sync::Notify;
 
 /// The three connections in use, and three that they may be replacing. The limit also bounds the memory for frames that
 /// have arrived in part.
-pub const CONNECTIONS_MAX: usize = 6;
+pub(super) const CONNECTIONS_MAX: usize = 6;
 
 /// The open connections, by caller.
 #[derive(Default)]
-pub struct InboundConnections {
+pub(crate) struct InboundConnections {
     open: Mutex<BTreeMap<MemberId, VecDeque<Arc<Notify>>>>,
 }
 
 /// One open connection. Dropping this takes it off the list.
-pub struct InboundConnection<'a> {
+pub(crate) struct InboundConnection<'a> {
     connections: &'a InboundConnections,
     from: MemberId,
     end: Arc<Notify>,
@@ -33,7 +33,7 @@ pub struct InboundConnection<'a> {
 
 impl InboundConnections {
     /// Adds a connection of a caller. Ends the caller's oldest connection if there are too many.
-    pub fn open(&self, from: MemberId) -> InboundConnection<'_> {
+    pub(crate) fn open(&self, from: MemberId) -> InboundConnection<'_> {
         let end = Arc::new(Notify::new());
         let mut all = self.open.lock();
         let of_caller = all.entry(from).or_default();
@@ -51,7 +51,7 @@ impl InboundConnections {
     }
 
     /// Ends all connections of a caller.
-    pub fn cut(&self, from: MemberId) {
+    pub(crate) fn cut(&self, from: MemberId) {
         for end in self.open.lock().remove(&from).into_iter().flatten() {
             end.notify_one();
         }
@@ -60,7 +60,7 @@ impl InboundConnections {
 
 impl InboundConnection<'_> {
     /// Waits until this connection has to end.
-    pub async fn is_cut(&self) {
+    pub(crate) async fn is_cut(&self) {
         self.end.notified().await;
     }
 }

@@ -22,7 +22,7 @@ pub(crate) struct LogHolds(Mutex<Vec<Weak<LogHold>>>);
 
 impl LogHolds {
     /// Holds the WAL as it is now, until the hold is dropped.
-    pub fn hold(&self) -> Arc<LogHold> {
+    pub(crate) fn hold(&self) -> Arc<LogHold> {
         let hold = Arc::new(LogHold { index: AtomicU64::new(0), bytes_max: AtomicU64::new(HOLD_BYTES.0) });
         self.live().push(Arc::downgrade(&hold));
         hold
@@ -30,7 +30,7 @@ impl LogHolds {
 
     /// Returns the index after which entries are held. `floor_within` returns the index after which the WAL has no more
     /// than the given number of bytes.
-    pub fn floor(&self, floor_within: impl Fn(u64) -> u64) -> u64 {
+    pub(crate) fn floor(&self, floor_within: impl Fn(u64) -> u64) -> u64 {
         let holds: Vec<Arc<LogHold>> = self.live().iter().filter_map(Weak::upgrade).collect();
         let floor =
             |hold: &Arc<LogHold>| hold.index().max(floor_within(hold.bytes_max.load(Ordering::Acquire)));
@@ -52,18 +52,18 @@ pub(crate) struct LogHold {
 
 impl LogHold {
     /// Fits the hold to a snapshot that ends at `index`.
-    pub fn fit(&self, index: u64, snapshot_bytes: u64) {
+    pub(crate) fn fit(&self, index: u64, snapshot_bytes: u64) {
         let bytes_max = (snapshot_bytes * HOLD_TIMES).clamp(HOLD_BYTES.0, HOLD_BYTES.1);
         self.bytes_max.store(bytes_max, Ordering::Release);
         self.index.store(index, Ordering::Release);
     }
 
-    pub fn index(&self) -> u64 {
+    pub(crate) fn index(&self) -> u64 {
         self.index.load(Ordering::Acquire)
     }
 
     /// Releases the entries up to `index`. Returns the index that was held before.
-    pub fn advance(&self, index: u64) -> u64 {
+    pub(crate) fn advance(&self, index: u64) -> u64 {
         self.index.fetch_max(index, Ordering::AcqRel)
     }
 }

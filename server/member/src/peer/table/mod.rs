@@ -19,7 +19,7 @@ pub(crate) use inbound::InboundConnection;
 pub(crate) use log_holds::LogHold;
 pub(crate) use outbox::Lane;
 pub(crate) use peer::Peer;
-pub use peers::Peers;
+pub(crate) use peers::Peers;
 pub(crate) use peers::RECEIVED_BYTES_MAX;
 pub(crate) use pending::PeerUrls;
 pub(crate) use removal_claim::RemovalClaim;

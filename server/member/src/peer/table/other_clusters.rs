@@ -19,7 +19,7 @@ const MEMORY_TIME: Duration = Duration::from_secs(5);
 pub(crate) struct OtherClusters(Mutex<BTreeMap<String, Instant>>);
 
 impl OtherClusters {
-    pub fn note(&self, peer: String, now: Instant) {
+    pub(crate) fn note(&self, peer: String, now: Instant) {
         let mut peers = self.0.lock();
         peers.retain(|_, met| now.duration_since(*met) < MEMORY_TIME);
         if peers.len() < PEERS_MAX || peers.contains_key(&peer) {
@@ -27,7 +27,7 @@ impl OtherClusters {
         }
     }
 
-    pub fn list(&self, now: Instant) -> Vec<String> {
+    pub(crate) fn list(&self, now: Instant) -> Vec<String> {
         let peers = self.0.lock();
         let recent = peers.iter().filter(|(_, met)| now.duration_since(**met) < MEMORY_TIME);
         recent.map(|(peer, _)| peer.clone()).collect()

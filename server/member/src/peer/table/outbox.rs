@@ -61,12 +61,12 @@ impl OutboxQueue {
 }
 
 impl PeerOutbox {
-    pub fn queue(&self) -> MutexGuard<'_, OutboxQueue> {
+    pub(crate) fn queue(&self) -> MutexGuard<'_, OutboxQueue> {
         self.queue.lock()
     }
 
     /// Queues a message. Returns it if it cannot be sent now.
-    pub fn push(&self, message: PeerMessage) -> Option<PeerMessage> {
+    pub(crate) fn push(&self, message: PeerMessage) -> Option<PeerMessage> {
         let bytes = message.encoded_len();
         let mut queue = self.queue();
         if queue.open.is_none() {
@@ -88,13 +88,13 @@ impl PeerOutbox {
     }
 
     /// Opens or closes the queue. The messages in it are lost with the connection.
-    pub fn set_open(&self, open: bool) {
+    pub(crate) fn set_open(&self, open: bool) {
         *self.queue() = OutboxQueue { open: open.then(Instant::now), ..OutboxQueue::default() };
     }
 
     /// Waits for messages, and moves the next to send into the empty `batch`. The caller may drop this future while it
     /// waits: no message is lost.
-    pub async fn fill(&self, batch: &mut Vec<PeerMessage>) {
+    pub(crate) async fn fill(&self, batch: &mut Vec<PeerMessage>) {
         loop {
             let filled = self.filled.notified();
             self.queue().take_batch(batch);

@@ -73,7 +73,7 @@ impl Peer {
     }
 
     /// Returns once a change of the membership has taken `url` from the peer.
-    pub async fn wait_until_left(&self, url: &str) {
+    pub(crate) async fn wait_until_left(&self, url: &str) {
         loop {
             // The future is made before the check, so a change between the two still wakes it.
             let changed = self.urls_changed.notified();
@@ -84,14 +84,14 @@ impl Peer {
         }
     }
 
-    pub fn urls_to_dial(&self) -> Vec<String> {
+    pub(crate) fn urls_to_dial(&self) -> Vec<String> {
         let mut urls = self.urls();
         urls.extend_from_slice(&self.moved_to.lock());
         urls
     }
 
     /// Sets the URL that needs callbacks. Returns whether one has needed them before.
-    pub fn set_callback_url(&self, url: Option<&str>) -> bool {
+    pub(crate) fn set_callback_url(&self, url: Option<&str>) -> bool {
         let mut route = self.callback_route.lock();
         // The old route ends first, because it may have the same URL.
         let was_set = route.take().is_some();
@@ -99,23 +99,23 @@ impl Peer {
         was_set
     }
 
-    pub fn needs_callbacks(&self) -> bool {
+    pub(crate) fn needs_callbacks(&self) -> bool {
         self.callback_route.lock().is_some() && self.callbacks.is_offered()
     }
 
     /// Returns whether either end cannot dial the other.
-    pub fn uses_callbacks(&self) -> bool {
+    pub(crate) fn uses_callbacks(&self) -> bool {
         self.needs_callbacks() || self.cannot_dial.load(Relaxed)
     }
 
-    pub fn outbox(&self, lane: Lane) -> &PeerOutbox {
+    pub(crate) fn outbox(&self, lane: Lane) -> &PeerOutbox {
         match lane {
             Lane::Data => &self.data,
             Lane::Urgent => &self.urgent,
         }
     }
 
-    pub fn urls(&self) -> Vec<String> {
+    pub(crate) fn urls(&self) -> Vec<String> {
         self.urls.lock().clone()
     }
 

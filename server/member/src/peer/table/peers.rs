@@ -43,7 +43,7 @@ use tracing::{info, warn};
 pub(crate) const RECEIVED_BYTES_MAX: usize = 64 << 20;
 
 /// The peers of this member.
-pub struct Peers {
+pub(crate) struct Peers {
     pub(crate) runtime: Handle,
     pub(crate) pending: PendingPeers,
     table: RwLock<BTreeMap<u64, Arc<Peer>>>,
@@ -65,7 +65,7 @@ pub struct Peers {
 impl Peers {
     /// Makes an empty table. `known` are the peers that are known from the start. The members at the URLs `named` may
     /// confirm others.
-    pub fn new(runtime: Handle, known: PeerUrls, named: Vec<String>) -> Peers {
+    pub(crate) fn new(runtime: Handle, known: PeerUrls, named: Vec<String>) -> Peers {
         Peers {
             runtime,
             pending: PendingPeers::new(known, named),
@@ -168,7 +168,7 @@ impl Peers {
 
     /// Returns whether a peer names itself in plain requests. Such a peer also trusts other members to have checked
     /// their clients.
-    pub fn names_itself(&self, id: u64) -> bool {
+    pub(crate) fn names_itself(&self, id: u64) -> bool {
         self.features.names_itself(id)
     }
 
@@ -198,12 +198,12 @@ impl Peers {
     }
 
     /// Returns the URLs at which a peer answers plain HTTP.
-    pub fn urls_of(&self, id: u64) -> Vec<String> {
+    pub(crate) fn urls_of(&self, id: u64) -> Vec<String> {
         self.get(id).map(|peer| peer.urls()).unwrap_or_default()
     }
 
     /// Returns when the current connection to a peer was made (SR-2).
-    pub fn connected_since(&self, id: u64) -> Option<Instant> {
+    pub(crate) fn connected_since(&self, id: u64) -> Option<Instant> {
         self.get(id)?.urgent.queue().open
     }
 
@@ -227,13 +227,13 @@ impl Peers {
     }
 
     /// Returns the number of peers, and how many of them are connected.
-    pub fn counts(&self) -> (usize, usize) {
+    pub(crate) fn counts(&self) -> (usize, usize) {
         let table = self.table.read();
         (table.len(), table.values().filter(|peer| peer.urgent.queue().open.is_some()).count())
     }
 
     /// Returns the counts of each peer, and of former peers.
-    pub fn stats(&self) -> Vec<PeerStats> {
+    pub(crate) fn stats(&self) -> Vec<PeerStats> {
         let all = self.counters.lock().clone();
         let now = |(id, counters): (u64, Arc<PeerCounters>)| {
             let peer = self.get(id);
@@ -260,7 +260,7 @@ impl Peers {
     }
 
     /// Returns the number of refused callers, and of refused messages.
-    pub fn refused(&self) -> (u64, u64) {
+    pub(crate) fn refused(&self) -> (u64, u64) {
         (self.refused_handshakes.count(), self.refused_messages.count())
     }
 
@@ -270,7 +270,7 @@ impl Peers {
     }
 
     /// Empties the table and ends all tasks that send.
-    pub fn hang_up(&self) {
+    pub(crate) fn hang_up(&self) {
         let table = std::mem::take(&mut *self.table.write());
         table.into_values().for_each(|peer| peer.hang_up());
     }

@@ -24,10 +24,10 @@ const LOOKUPS_OF_ADDRESS_MAX: usize = 2;
 const DENIAL_TIME: Duration = Duration::from_millis(300);
 
 /// The URLs of members, by id.
-pub type PeerUrls = BTreeMap<u64, Vec<String>>;
+pub(crate) type PeerUrls = BTreeMap<u64, Vec<String>>;
 
 /// The members that this one has heard of.
-pub struct PendingPeers {
+pub(crate) struct PendingPeers {
     /// Members given at the start. They count until this member has applied its own membership.
     known: PeerUrls,
     /// URLs that the operator named.
@@ -47,7 +47,7 @@ struct PendingCallers {
 }
 
 impl PendingPeers {
-    pub fn new(known: PeerUrls, named: Vec<String>) -> PendingPeers {
+    pub(crate) fn new(known: PeerUrls, named: Vec<String>) -> PendingPeers {
         let lookups = AddressLimiter::new(LOOKUPS_MAX, LOOKUPS_OF_ADDRESS_MAX);
         PendingPeers { known, named, callers: Mutex::default(), lookups }
     }
@@ -58,7 +58,7 @@ impl PendingPeers {
     }
 
     /// Returns the members to call that are not applied here.
-    pub fn others(&self, members: &Members, own: u64) -> PeerUrls {
+    pub(crate) fn others(&self, members: &Members, own: u64) -> PeerUrls {
         let callers = self.callers.lock();
         let is_new = |id: u64| members.get(id).is_none() && !members.is_removed(id);
         let mut others = self.trusted(&callers, members, own);
@@ -80,7 +80,7 @@ impl PendingPeers {
     }
 
     /// Returns the URLs of the members to ask about a caller.
-    pub fn lookup_urls(&self, members: &Members, own: u64) -> BTreeSet<String> {
+    pub(crate) fn lookup_urls(&self, members: &Members, own: u64) -> BTreeSet<String> {
         let others = members.iter().filter(|member| member.id != own);
         let urls =
             others.filter_map(|member| member.raft_attributes.as_ref()).flat_map(|r| r.peer_urls.clone());
@@ -88,7 +88,7 @@ impl PendingPeers {
         urls.chain(pending).chain(self.named.iter().cloned()).collect()
     }
 
-    pub fn admit_guest(&self, hello: &Hello) {
+    pub(crate) fn admit_guest(&self, hello: &Hello) {
         let guests = &mut self.callers.lock().guests;
         if guests.len() < CALLERS_MAX && !hello.peer_urls.is_empty() {
             guests.insert(hello.from, hello.peer_urls.clone());
@@ -96,7 +96,7 @@ impl PendingPeers {
     }
 
     /// Remembers a caller that a member has confirmed. Returns false if there are too many.
-    pub fn confirm(&self, id: u64, urls: Vec<String>) -> bool {
+    pub(crate) fn confirm(&self, id: u64, urls: Vec<String>) -> bool {
         let confirmed = &mut self.callers.lock().confirmed;
         let fits = confirmed.len() < CALLERS_MAX || confirmed.contains_key(&id);
         if fits {
@@ -106,7 +106,7 @@ impl PendingPeers {
     }
 
     /// Refuses a caller for a short time. Calling again meanwhile does not prolong it.
-    pub fn deny(&self, id: u64, now: Instant) {
+    pub(crate) fn deny(&self, id: u64, now: Instant) {
         let denied = &mut self.callers.lock().denied;
         denied.retain(|_, until| *until > now);
         if denied.len() < CALLERS_MAX {
@@ -114,7 +114,7 @@ impl PendingPeers {
         }
     }
 
-    pub fn is_denied(&self, id: u64, now: Instant) -> bool {
+    pub(crate) fn is_denied(&self, id: u64, now: Instant) -> bool {
         self.callers.lock().denied.get(&id).is_some_and(|until| *until > now)
     }
 }

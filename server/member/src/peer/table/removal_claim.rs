@@ -17,7 +17,7 @@ pub(crate) struct RemovalClaim {
 
 impl RemovalClaim {
     /// Records a repeated claim. Starts over if the last claim is older than `silence_max`.
-    pub fn next(
+    pub(crate) fn next(
         before: Option<RemovalClaim>,
         is_known: bool,
         now: Instant,

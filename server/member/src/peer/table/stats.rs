@@ -31,7 +31,7 @@ pub(crate) struct PeerCounters {
 }
 
 impl PeerCounters {
-    pub fn snapshot(&self, id: u64, known: bool, active: bool) -> PeerStats {
+    pub(crate) fn snapshot(&self, id: u64, known: bool, active: bool) -> PeerStats {
         let load = |count: &AtomicU64| count.load(Relaxed);
         PeerStats {
             id,
@@ -63,7 +63,7 @@ pub(super) struct RejectionCounter {
 impl RejectionCounter {
     /// Counts a refusal. If a log line is due, returns the number of refusals since the last line, including this
     /// one.
-    pub fn add(&self, now: Instant) -> Option<u64> {
+    pub(super) fn add(&self, now: Instant) -> Option<u64> {
         let count = self.count.fetch_add(1, Relaxed) + 1;
         let mut logged = self.logged.lock();
         let (last, before) = logged.unzip();
@@ -74,7 +74,7 @@ impl RejectionCounter {
         Some(count - before.unwrap_or_default())
     }
 
-    pub fn count(&self) -> u64 {
+    pub(super) fn count(&self) -> u64 {
         self.count.load(Relaxed)
     }
 }
@@ -83,7 +83,7 @@ impl RejectionCounter {
 pub(crate) struct InFlightGuard<'a>(&'a AtomicU64);
 
 impl<'a> InFlightGuard<'a> {
-    pub fn begin(count: &'a AtomicU64) -> InFlightGuard<'a> {
+    pub(crate) fn begin(count: &'a AtomicU64) -> InFlightGuard<'a> {
         count.fetch_add(1, Relaxed);
         InFlightGuard(count)
     }

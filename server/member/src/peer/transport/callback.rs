@@ -45,17 +45,17 @@ struct ExpectedCallback(CallbackToken);
 
 impl CallbackRequester {
     /// Returns the frames to send to the peer. Its offer ends when the receiver is dropped.
-    pub fn accept_offer(&self) -> mpsc::Receiver<Bytes> {
+    pub(crate) fn accept_offer(&self) -> mpsc::Receiver<Bytes> {
         let (sender, requests) = mpsc::channel(CALLBACKS_MAX);
         *self.0.lock() = Some(sender);
         requests
     }
 
-    pub fn is_offered(&self) -> bool {
+    pub(crate) fn is_offered(&self) -> bool {
         self.0.lock().as_ref().is_some_and(|sender| !sender.is_closed())
     }
 
-    pub fn route(&self, url: &str) -> CallbackRoute {
+    pub(crate) fn route(&self, url: &str) -> CallbackRoute {
         ROUTES.lock().insert(url.to_owned(), self.clone());
         CallbackRoute(url.to_owned())
     }

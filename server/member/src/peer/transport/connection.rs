@@ -64,18 +64,18 @@ pub(crate) enum DialError {
 
 impl DialError {
     /// Returns whether the peer refused because this member was removed (CL-5).
-    pub fn is_removal(&self) -> bool {
+    pub(crate) fn is_removal(&self) -> bool {
         matches!(self, DialError::Refused { status: StatusCode::FORBIDDEN, text } if text == REMOVED)
     }
 
     /// Returns whether nothing listens at the peer's address.
-    pub fn is_connection_refused(&self) -> bool {
+    pub(crate) fn is_connection_refused(&self) -> bool {
         matches!(self, DialError::Connect(ConnectError::Io(error)) if error.kind() == io::ErrorKind::ConnectionRefused)
     }
 
     /// Returns whether the error lasts until an operator changes something. Then tries are rarer, because each one
     /// costs both ends.
-    pub fn is_lasting(&self) -> bool {
+    pub(crate) fn is_lasting(&self) -> bool {
         match self {
             DialError::Connect(ConnectError::Tls(refused)) => refused.has_advice(),
             DialError::Connect(ConnectError::Untrusted(_) | ConnectError::Url(_)) => true,
@@ -109,7 +109,7 @@ impl Drop for PeerConnection {
 }
 
 impl PeerConnection {
-    pub async fn open(
+    pub(crate) async fn open(
         dialer: &PeerDialer,
         url: &str,
         timeouts: PeerTimeouts,
@@ -117,7 +117,7 @@ impl PeerConnection {
         PeerConnection::open_by(dialer, url, DialRoute::LastGood.or_callback(url), timeouts).await
     }
 
-    pub async fn open_by(
+    pub(crate) async fn open_by(
         dialer: &PeerDialer,
         url: &str,
         route: DialRoute,
@@ -164,12 +164,12 @@ impl PeerConnection {
     }
 
     /// Returns whether the connection is open, as far as this end knows.
-    pub fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         !self.send.is_closed()
     }
 
     /// Sends a message and returns the answer. Any number of calls can share the connection.
-    pub async fn call(
+    pub(crate) async fn call(
         &self,
         method: Method,
         path: &str,
@@ -206,7 +206,7 @@ impl PeerConnection {
     }
 
     /// Sends a request whose frames arrive on `frames`, and returns the answer.
-    pub async fn request(
+    pub(crate) async fn request(
         &mut self,
         path: &str,
         frames: mpsc::Receiver<Bytes>,
@@ -226,7 +226,7 @@ impl PeerConnection {
     }
 
     /// Opens an upgraded connection with the same handshake as this one. Neither depends on the other.
-    pub async fn open_upgraded(
+    pub(crate) async fn open_upgraded(
         &self,
         dialer: &PeerDialer,
         url: &str,

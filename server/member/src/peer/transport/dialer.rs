@@ -91,7 +91,7 @@ impl DialRoute {
     }
 
     #[allow(clippy::disallowed_methods, reason = "it connects to resolved addresses")]
-    pub async fn connect(&self, authority: &str) -> io::Result<TcpStream> {
+    pub(crate) async fn connect(&self, authority: &str) -> io::Result<TcpStream> {
         let stream = match self {
             DialRoute::Address(address) => TcpStream::connect(address).await?,
             DialRoute::Lookup => connect_resolved(resolve(authority).await?, TcpStream::connect).await?,

@@ -140,7 +140,7 @@ fn call_window_bytes(round_trip: Duration) -> u32 {
 }
 
 impl Upstream {
-    pub async fn open(
+    pub(crate) async fn open(
         dialer: &PeerDialer,
         url: &str,
         timeouts: PeerTimeouts,
@@ -167,7 +167,7 @@ impl Upstream {
     }
 
     /// Returns the peer's applied index, if it accepts forwarded requests now.
-    pub async fn probe(&self) -> Option<u64> {
+    pub(crate) async fn probe(&self) -> Option<u64> {
         let response = self.send(&self.calls, FORWARD_PROBE, RequestBody::default()).await.ok()?;
         let applied_index =
             FrameReader::new(response.into_body(), SMALL_RESPONSE_BYTES_MAX).expect().await.ok()?;
@@ -175,18 +175,18 @@ impl Upstream {
     }
 
     /// Returns `None` without a response.
-    pub async fn user_of(&self, token: &str) -> Option<String> {
+    pub(crate) async fn user_of(&self, token: &str) -> Option<String> {
         let request = Full::new(frame(&token.to_owned())).boxed_unsync();
         let response = self.send(&self.calls, FORWARD_TOKEN, request).await.ok()?;
         FrameReader::new(response.into_body(), SMALL_RESPONSE_BYTES_MAX).expect().await.ok()
     }
 
-    pub async fn call(&self, call: &ForwardedCall) -> Result<Response<Incoming>, ForwardError> {
+    pub(crate) async fn call(&self, call: &ForwardedCall) -> Result<Response<Incoming>, ForwardError> {
         self.send(&self.calls, FORWARD_CALL, Full::new(frame(call)).boxed_unsync()).await
     }
 
     /// Returns both directions of the stream, once the peer has taken its watchers.
-    pub async fn watch(
+    pub(crate) async fn watch(
         &self,
         watch: &ForwardedWatch,
     ) -> Option<(mpsc::Sender<Bytes>, FrameReader<Incoming>)> {

@@ -40,7 +40,7 @@ pub(crate) const REVOCATIONS: &str = "x-cairn-revocations";
 
 /// The cluster, the sender and the receiver of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct PeerIdentity {
+pub(crate) struct PeerIdentity {
     pub cluster: ClusterId,
     pub from: MemberId,
     pub to: MemberId,
@@ -48,7 +48,7 @@ pub struct PeerIdentity {
 
 impl PeerIdentity {
     /// Returns the headers that hold these names.
-    pub fn headers(self) -> [(&'static str, String); 3] {
+    pub(crate) fn headers(self) -> [(&'static str, String); 3] {
         [(CLUSTER, self.cluster.to_string()), (FROM, self.from.to_string()), (TO, self.to.to_string())]
     }
 }

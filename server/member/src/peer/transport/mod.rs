@@ -5,7 +5,7 @@
 //! Holds     all of it works without a running member, as a repair needs.
 //! Never     knows who is a member, or what a message means.
 
-pub mod callback;
+pub(crate) mod callback;
 pub mod connection;
 #[cfg(test)]
 mod connection_tests;

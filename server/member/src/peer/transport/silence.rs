@@ -34,12 +34,12 @@ pub(super) struct SilenceTimer {
 }
 
 impl SilenceTimer {
-    pub fn new(limit: Duration, on_blocked: Arc<Notify>) -> SilenceTimer {
+    pub(super) fn new(limit: Duration, on_blocked: Arc<Notify>) -> SilenceTimer {
         SilenceTimer { limit, silent_checks: 0, next_check: Box::pin(sleep(limit / CHECKS)), on_blocked }
     }
 
     /// Reads from `stream`, and fails once it has been silent for the limit.
-    pub fn poll_read(
+    pub(super) fn poll_read(
         &mut self,
         stream: Pin<&mut impl AsyncRead>,
         context: &mut Context<'_>,

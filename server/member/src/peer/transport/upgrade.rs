@@ -150,7 +150,7 @@ impl<S: AsyncRead + AsyncWrite> FrameSender<S> {
     }
 
     /// Sends frames until the connection ends.
-    pub async fn send_all(self, source: &mut impl FrameSource) -> Result<Infallible, DialError> {
+    pub(crate) async fn send_all(self, source: &mut impl FrameSource) -> Result<Infallible, DialError> {
         let FrameSender { mut writer, mut responses, .. } = self;
         let read = async {
             while responses.next().await?.is_some() {}
@@ -186,7 +186,7 @@ pub(crate) fn accept<S: AsyncRead + AsyncWrite>(socket: S) -> (SocketBody<S>, Re
 
 impl<S: AsyncWrite> ReceiptSender<S> {
     /// Sends the frame `first`, and then receipts until the connection ends.
-    pub async fn send_all(mut self, first: Bytes) -> Result<Infallible, FrameError> {
+    pub(crate) async fn send_all(mut self, first: Bytes) -> Result<Infallible, FrameError> {
         write_frame(&mut self.writer, &first).await?;
         loop {
             sleep(RECEIPT_PAUSE).await;

@@ -26,9 +26,9 @@ pub const RAFT_STREAM: &str = "/cairn.peer.v1.Peers/Talk";
 /// The path for snapshots.
 pub const SNAPSHOT: &str = "/cairn.peer.v1.Peers/Snapshot";
 /// The path at which a member with a corrupt store asks for another.
-pub const RESEND: &str = "/cairn.peer.v1.Peers/Resend";
+pub(crate) const RESEND: &str = "/cairn.peer.v1.Peers/Resend";
 /// The versions of this protocol that this build speaks.
-pub const PROTOCOLS: std::ops::RangeInclusive<u32> = 1..=if cfg!(feature = "next") { 2 } else { 1 };
+pub(crate) const PROTOCOLS: std::ops::RangeInclusive<u32> = 1..=if cfg!(feature = "next") { 2 } else { 1 };
 const HEAD_BYTES: usize = SUM_AT + size_of::<u32>();
 /// Where the head holds the checksum of the content.
 const SUM_AT: usize = 5;
@@ -82,7 +82,7 @@ impl Hello {
 
 /// The first frame of an answer.
 #[derive(Clone, PartialEq, Message)]
-pub struct Welcome {
+pub(crate) struct Welcome {
     #[prost(uint64, tag = "1")]
     pub cluster_id: u64,
     #[prost(uint64, tag = "2")]
@@ -96,7 +96,7 @@ pub struct Welcome {
 
 /// A position in a snapshot.
 #[derive(Clone, Copy, PartialEq, Message)]
-pub struct SnapshotPosition {
+pub(crate) struct SnapshotPosition {
     #[prost(uint64, tag = "1")]
     pub frames: u64,
     #[prost(uint64, tag = "2")]

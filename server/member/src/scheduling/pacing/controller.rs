@@ -82,7 +82,7 @@ pub(super) struct PaceController {
 
 impl PaceController {
     /// Notes that a thread of a job begins.
-    pub fn begin(&mut self, now: Duration, totals: &LatencyTotals) {
+    pub(super) fn begin(&mut self, now: Duration, totals: &LatencyTotals) {
         if self.jobs == 0 {
             self.learn(now, totals);
             self.sources.iter_mut().for_each(|source| source.credit = 0);
@@ -94,7 +94,7 @@ impl PaceController {
     }
 
     /// Notes that such a thread ends.
-    pub fn end(&mut self, totals: &LatencyTotals) {
+    pub(super) fn end(&mut self, totals: &LatencyTotals) {
         self.jobs -= 1;
         if self.jobs == 0 {
             self.sources.iter_mut().zip(totals).for_each(|(source, total)| source.seen = *total);
@@ -102,12 +102,12 @@ impl PaceController {
     }
 
     /// Returns whether [`PaceController::observe`] should be called.
-    pub fn is_due(&self, now: Duration) -> bool {
+    pub(super) fn is_due(&self, now: Duration) -> bool {
         now >= self.due
     }
 
     /// Ends a period.
-    pub fn observe(&mut self, now: Duration, totals: &LatencyTotals) {
+    pub(super) fn observe(&mut self, now: Duration, totals: &LatencyTotals) {
         self.due = now + PERIOD;
         let was_paused = self.is_paused;
         self.is_paused = false;
@@ -128,7 +128,7 @@ impl PaceController {
     }
 
     /// Returns how long a thread rests that has `worked` since its last rest, and has `waited` for other threads.
-    pub fn rest(&self, now: Duration, worked: Duration, waited: Duration) -> Duration {
+    pub(super) fn rest(&self, now: Duration, worked: Duration, waited: Duration) -> Duration {
         if self.is_paused {
             return self.due.saturating_sub(now);
         }

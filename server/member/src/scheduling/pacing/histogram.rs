@@ -27,16 +27,16 @@ impl Default for LatencyHistogram {
 }
 
 impl LatencyHistogram {
-    pub fn count(&self) -> u64 {
+    pub(super) fn count(&self) -> u64 {
         self.0.iter().sum()
     }
 
-    pub fn count_above(&self, bucket: usize) -> u64 {
+    pub(crate) fn count_above(&self, bucket: usize) -> u64 {
         self.0.iter().skip(bucket + 1).sum()
     }
 
     /// Returns the bucket of the 99th percentile.
-    pub fn p99_bucket(&self) -> usize {
+    pub(crate) fn p99_bucket(&self) -> usize {
         let allowed = self.count() / 100;
         let mut above = 0;
         let is_reached = |count: &u64| {
@@ -46,11 +46,11 @@ impl LatencyHistogram {
         self.0.iter().rposition(is_reached).unwrap_or(0)
     }
 
-    pub fn plus(&self, other: &LatencyHistogram) -> LatencyHistogram {
+    pub(super) fn plus(&self, other: &LatencyHistogram) -> LatencyHistogram {
         LatencyHistogram(array::from_fn(|bucket| self.0[bucket] + other.0[bucket]))
     }
 
-    pub fn minus(&self, other: &LatencyHistogram) -> LatencyHistogram {
+    pub(crate) fn minus(&self, other: &LatencyHistogram) -> LatencyHistogram {
         LatencyHistogram(array::from_fn(|bucket| self.0[bucket].saturating_sub(other.0[bucket])))
     }
 }

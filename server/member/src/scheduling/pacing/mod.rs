@@ -50,7 +50,7 @@ impl Default for BackgroundPacer {
 }
 
 impl BackgroundPacer {
-    pub fn record(&self, source: LatencySource, latency: Duration) {
+    pub(crate) fn record(&self, source: LatencySource, latency: Duration) {
         let before = self.counts[source as usize][bucket_of(latency)].fetch_add(1, Relaxed);
         if before.is_multiple_of(OBSERVE_EVERY)
             && let Some(mut controller) = self.controller.try_lock()
@@ -60,7 +60,7 @@ impl BackgroundPacer {
     }
 
     /// Returns the pace for one thread of a job. The job counts as running until it is dropped.
-    pub fn pace(self: &Arc<Self>) -> ThreadPace {
+    pub(crate) fn pace(self: &Arc<Self>) -> ThreadPace {
         self.controller.lock().begin(self.started.elapsed(), &self.totals());
         ThreadPace { pacer: self.clone(), since: Instant::now(), waited: Duration::ZERO }
     }
@@ -91,7 +91,7 @@ pub(crate) struct ThreadPace {
 
 impl ThreadPace {
     /// Rests if clients need it. The thread calls this several times in a millisecond of its work.
-    pub fn rest(&mut self) {
+    pub(crate) fn rest(&mut self) {
         let worked = self.since.elapsed().saturating_sub(self.waited);
         if worked < SLICE {
             return;
@@ -106,7 +106,7 @@ impl ThreadPace {
     }
 
     /// Runs a call that waits for another stage of the job. Its time counts as rest.
-    pub fn wait<T>(&mut self, call: impl FnOnce() -> T) -> T {
+    pub(crate) fn wait<T>(&mut self, call: impl FnOnce() -> T) -> T {
         let since = Instant::now();
         let result = call();
         self.waited += since.elapsed();

@@ -4,7 +4,7 @@
 //! Owns      their table, and the validation of their values.
 //! Never     changes the registry.
 
-pub mod audit_levels;
+pub(crate) mod audit_levels;
 pub(crate) mod origin;
-pub mod table;
-pub mod validate;
+pub(crate) mod table;
+pub(crate) mod validate;

@@ -10,7 +10,7 @@ use cairn_core::AutoCompaction;
 use std::time::Duration;
 
 /// A plain number counts hours, as in the flag.
-pub fn parse_retention(text: &str) -> Option<AutoCompaction> {
+pub(crate) fn parse_retention(text: &str) -> Option<AutoCompaction> {
     let ns = match parse_int(text) {
         Some(hours) => hours.checked_mul(3_600_000_000_000)?,
         None => parse_time_ns(text, TimeUnits::WithDays).ok()?,
@@ -21,7 +21,7 @@ pub fn parse_retention(text: &str) -> Option<AutoCompaction> {
     }
 }
 
-pub fn retention_text(compaction: AutoCompaction) -> String {
+pub(crate) fn retention_text(compaction: AutoCompaction) -> String {
     match compaction {
         AutoCompaction::Off => "0".to_owned(),
         AutoCompaction::Revision { retention } => format!("{retention} revisions"),

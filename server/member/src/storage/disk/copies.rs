@@ -58,7 +58,7 @@ struct DirWatcher {
 
 impl CopyDetector {
     /// Watches the directory `member`, and that of the WAL.
-    pub fn new(dirs: [&PathBuf; 2]) -> CopyDetector {
+    pub(crate) fn new(dirs: [&PathBuf; 2]) -> CopyDetector {
         let watcher = DirWatcher::new(dirs);
         let watcher =
             watcher.inspect_err(|error| debug!(%error, "cannot notice copies of the data directory"));
@@ -66,7 +66,7 @@ impl CopyDetector {
     }
 
     /// Waits until no copy is under way, or until `may_wait` returns false. Returns whether none is.
-    pub fn wait(&self, may_wait: impl Fn() -> bool) -> bool {
+    pub(crate) fn wait(&self, may_wait: impl Fn() -> bool) -> bool {
         while self.0.as_ref().is_some_and(|watcher| watcher.lock().is_copied()) {
             if !may_wait() {
                 return false;

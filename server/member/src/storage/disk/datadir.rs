@@ -45,7 +45,7 @@ pub(crate) struct DataDir {
 impl DataDir {
     /// Refuses a directory that etcd made, or that is unfinished. This is for callers that write into it
     /// before the member starts.
-    pub fn check_owner(options: &MemberOptions) -> Result<(), StartError> {
+    pub(crate) fn check_owner(options: &MemberOptions) -> Result<(), StartError> {
         let member = options.data_dir.join("member");
         let wal = options.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
         refuse_unfinished(&*options.boot.options.vfs, &options.data_dir, &member, &wal)?;
@@ -53,7 +53,7 @@ impl DataDir {
     }
 
     /// Makes the missing directories and takes the lock.
-    pub fn take(options: &MemberOptions) -> Result<DataDir, StartError> {
+    pub(crate) fn take(options: &MemberOptions) -> Result<DataDir, StartError> {
         let vfs = &*options.boot.options.vfs;
         let member = options.data_dir.join("member");
         let wal = options.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
@@ -71,19 +71,19 @@ impl DataDir {
     }
 
     /// Empties the directories of a stopped member.
-    pub fn clear(options: &MemberOptions) -> Result<(), StartError> {
+    pub(crate) fn clear(options: &MemberOptions) -> Result<(), StartError> {
         let dir = DataDir::take(options)?;
         data_dir_owner::abandon(&*options.boot.options.vfs, &dir.member, &dir.wal)
             .map_err(|error| BootError::from(error).into())
     }
 
     /// Returns the empty file that marks the directory as Cairn's.
-    pub fn mark(&self) -> PathBuf {
+    pub(crate) fn mark(&self) -> PathBuf {
         self.member.join(MARK)
     }
 
     /// Returns a file of the running member that no longer exists: its store, or `segment`, which its WAL is writing.
-    pub fn missing(&self, vfs: &dyn Vfs, segment: &Path) -> Option<PathBuf> {
+    pub(crate) fn missing(&self, vfs: &dyn Vfs, segment: &Path) -> Option<PathBuf> {
         let files = [store_file(&self.member), segment.to_path_buf()];
         // A disk that does not answer does not mean that the file is gone.
         files.into_iter().find(|file| matches!(vfs.exists(file), Ok(false)))

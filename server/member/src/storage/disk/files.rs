@@ -69,7 +69,7 @@ pub(crate) struct MemberDisk {
 }
 
 impl MemberDisk {
-    pub fn new(
+    pub(crate) fn new(
         settings: Arc<LiveSettings>,
         admission: Arc<AdmissionQueue>,
         dir: DataDir,
@@ -96,7 +96,7 @@ impl MemberDisk {
     }
 
     /// Logs a WAL write that hangs.
-    pub fn detect_hung_write(&self) {
+    pub(crate) fn detect_hung_write(&self) {
         let limit = Duration::from_millis(self.options.election_ms);
         if let Some(hung) = self.log_write.detect_hang(Instant::now(), limit, || self.wal.segment_path()) {
             warn!(file = %hung.file.display(), "a write of the log hangs");
@@ -104,19 +104,19 @@ impl MemberDisk {
     }
 
     /// Returns options for another store on the same file system as the member's own.
-    pub fn engine_options(&self) -> Options {
+    pub(crate) fn engine_options(&self) -> Options {
         let mut options = Options::default();
         options.vfs = self.options.boot.options.vfs.clone();
         options
     }
 
     /// Returns the file into which a snapshot is received.
-    pub fn snapshot_file(&self) -> PathBuf {
+    pub(crate) fn snapshot_file(&self) -> PathBuf {
         self.dir.member.join(SNAPSHOT_FILE)
     }
 
     /// Runs a call of the WAL that waits for the disk, and measures its latency. Also returns when it has ended.
-    pub fn time_log_write<T>(&self, began: Instant, write: impl FnOnce(&Wal) -> T) -> (T, Instant) {
+    pub(crate) fn time_log_write<T>(&self, began: Instant, write: impl FnOnce(&Wal) -> T) -> (T, Instant) {
         let done = self.watch_log_write(began, write);
         let ended = Instant::now();
         self.pacer.record(LatencySource::LogSync, ended - began);
@@ -124,7 +124,7 @@ impl MemberDisk {
     }
 
     /// Makes a write of the WAL so that a hang is noticed. Every write of the WAL's stage must go through here.
-    pub fn watch_log_write<T>(&self, began: Instant, write: impl FnOnce(&Wal) -> T) -> T {
+    pub(crate) fn watch_log_write<T>(&self, began: Instant, write: impl FnOnce(&Wal) -> T) -> T {
         self.log_write.begin(began);
         let done = write(&self.wal);
         if let Some(HungWrite { file, since }) = self.log_write.end() {
@@ -135,12 +135,12 @@ impl MemberDisk {
     }
 
     /// Returns why the member ends after a call on its files failed. If the files were removed, that is the reason.
-    pub fn failure_of(&self, error: Error) -> MemberFailure {
+    pub(crate) fn failure_of(&self, error: Error) -> MemberFailure {
         self.check_files_exist().unwrap_or_else(|| error.into())
     }
 
     /// Returns a failure if the files of the running member were removed.
-    pub fn check_files_exist(&self) -> Option<MemberFailure> {
+    pub(crate) fn check_files_exist(&self) -> Option<MemberFailure> {
         let file = self.dir.missing(&*self.options.boot.options.vfs, &self.wal.segment_path())?;
         let text = format!(
             "{} was removed while the member ran: its writes since the last backup are lost; restore the backup, or \
@@ -151,13 +151,13 @@ impl MemberDisk {
     }
 
     /// Returns how much of its quota the store holds, or `None` without a quota.
-    pub fn usage(&self) -> Option<QuotaUsage> {
+    pub(crate) fn usage(&self) -> Option<QuotaUsage> {
         let quota_bytes = self.settings.quota()?;
         Some(QuotaUsage { held_bytes: self.db.held_bytes(), quota_bytes })
     }
 
     /// Returns whether the overlays take a large part of the quota.
-    pub fn overlay_counts(&self, usage: QuotaUsage) -> bool {
+    pub(crate) fn overlay_counts(&self, usage: QuotaUsage) -> bool {
         self.db.overlay_bytes() > (usage.quota_bytes / OVERLAY_PART).max(OVERLAY_BYTES)
     }
 }

@@ -36,20 +36,20 @@ pub(crate) struct LogWrite {
 }
 
 impl LogWrite {
-    pub fn begin(&self, now: Instant) {
+    pub(crate) fn begin(&self, now: Instant) {
         let before = self.since.lock().replace(now);
         assert!(before.is_none(), "the log's stage makes one write at a time");
     }
 
     /// Ends the write. Returns it if it was reported as hanging.
-    pub fn end(&self) -> Option<HungWrite> {
+    pub(crate) fn end(&self) -> Option<HungWrite> {
         let mut since = self.since.lock();
         *since = None;
         if self.hung.borrow().is_none() { None } else { self.hung.send_replace(None) }
     }
 
     /// Returns a write that has waited longer than `limit`, but only the first time.
-    pub fn detect_hang(
+    pub(crate) fn detect_hang(
         &self,
         now: Instant,
         limit: Duration,
@@ -67,12 +67,12 @@ impl LogWrite {
         Some(hung)
     }
 
-    pub fn hangs(&self) -> bool {
+    pub(crate) fn hangs(&self) -> bool {
         self.hung.borrow().is_some()
     }
 
     /// Returns a receiver of the hanging write. It gets the current value and each change.
-    pub fn hung(&self) -> watch::Receiver<Option<HungWrite>> {
+    pub(crate) fn hung(&self) -> watch::Receiver<Option<HungWrite>> {
         self.hung.subscribe()
     }
 }

@@ -38,7 +38,7 @@ const BLOCKS_BYTES: u64 = 16 << 10;
 
 impl MemberDisk {
     /// Refuses a write at once if there is no room for it.
-    pub fn admit_growth(&self, cost: u64) -> Result<(), RpcError> {
+    pub(crate) fn admit_growth(&self, cost: u64) -> Result<(), RpcError> {
         let cost = signed(cost * COPIES + BLOCKS_BYTES);
         let space = &self.space;
         let left_before = space.left.fetch_sub(cost, Ordering::AcqRel);
@@ -59,7 +59,7 @@ impl MemberDisk {
 
     /// Measures the room, for a caller that wants to write `wanted` bytes. Logs a shortage that begins, lasts or
     /// ends.
-    pub fn measure_space(&self, wanted: i64) -> SpaceNeeds {
+    pub(crate) fn measure_space(&self, wanted: i64) -> SpaceNeeds {
         let space = &self.space;
         let needs = self.needs();
         let left = if space.waits() { -1 } else { needs.left_bytes() };
@@ -80,7 +80,7 @@ impl MemberDisk {
         needs
     }
 
-    pub fn needs(&self) -> SpaceNeeds {
+    pub(crate) fn needs(&self) -> SpaceNeeds {
         let space = &self.space;
         let log = self.wal.stats();
         let store = self.db.stats();
@@ -113,7 +113,7 @@ impl MemberDisk {
 
     /// Lowers the count of old holes by those that the engine has filled, truncated or punched again. The count never
     /// rises, because a file system that compresses reports its savings like holes.
-    pub fn recount_old_holes(&self) {
+    pub(crate) fn recount_old_holes(&self) {
         let old = &self.space.old_hole_bytes;
         if old.load(Ordering::Relaxed) == 0 {
             return;
@@ -127,7 +127,7 @@ impl MemberDisk {
 
     /// Returns whether the store ends in room that is not among its free pages, and that is long enough for a cut. A
     /// start leaves out all pages behind the last one in use.
-    pub fn has_uncounted_tail(&self) -> bool {
+    pub(crate) fn has_uncounted_tail(&self) -> bool {
         let store = self.db.stats();
         let counted_bytes = store.used_bytes + store.free_bytes + store.pending_bytes;
         store.file_bytes > counted_bytes + self.options.boot.options.growth.first_bytes
@@ -135,7 +135,7 @@ impl MemberDisk {
 
     /// Returns the size that the store's reserve file should have. On a nearly full disk that is all the room that the
     /// store needs. Otherwise it follows the store size, so that a small store holds little.
-    pub fn store_reserve(&self, needs: &SpaceNeeds, tight: bool) -> StoreReserve {
+    pub(crate) fn store_reserve(&self, needs: &SpaceNeeds, tight: bool) -> StoreReserve {
         let space = &self.space;
         let store = self.db.stats();
         let held = space.reserves.store_bytes();
@@ -155,7 +155,7 @@ impl MemberDisk {
     }
 
     /// Returns the free space of the disk with the least room, and how much must be free there for writes.
-    pub fn present_shortage(&self) -> DiskShortage {
+    pub(crate) fn present_shortage(&self) -> DiskShortage {
         self.shortage_of(&self.needs())
     }
 

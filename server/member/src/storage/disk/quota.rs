@@ -35,23 +35,23 @@ pub(crate) struct QuotaState {
 }
 
 impl QuotaState {
-    pub fn reclaiming_since(&self) -> Option<Instant> {
+    pub(crate) fn reclaiming_since(&self) -> Option<Instant> {
         *self.reclaiming.lock()
     }
 
     /// Notes that a compaction was applied. The caller does this before it answers the compaction.
-    pub fn compacted(&self) {
+    pub(crate) fn compacted(&self) {
         self.purged.store(false, Ordering::Release);
         *self.reclaiming.lock() = Some(Instant::now());
     }
 
     /// Notes that nothing is left to purge. The next checkpoints then take the purged data out of the file.
-    pub fn purged(&self) {
+    pub(crate) fn purged(&self) {
         self.purged.store(true, Ordering::Release);
     }
 
     /// Notes whether an alarm is on that ends on its own.
-    pub fn note_alarms(&self, ends_by_itself: bool) {
+    pub(crate) fn note_alarms(&self, ends_by_itself: bool) {
         self.alarmed.store(ends_by_itself, Ordering::Release);
         self.checked.send_replace(());
     }

@@ -19,21 +19,21 @@ pub(crate) struct ReplacementMarker {
 }
 
 impl ReplacementMarker {
-    pub fn new(options: &MemberOptions, dir: &DataDir) -> ReplacementMarker {
+    pub(crate) fn new(options: &MemberOptions, dir: &DataDir) -> ReplacementMarker {
         ReplacementMarker { vfs: options.boot.options.vfs.clone(), path: dir.member.join(FILE_NAME) }
     }
 
-    pub fn exists(&self) -> bool {
+    pub(crate) fn exists(&self) -> bool {
         self.vfs.exists(&self.path).unwrap_or(false)
     }
 
-    pub fn create(&self) {
+    pub(crate) fn create(&self) {
         if let Err(error) = self.vfs.open(&self.path, OpenHow::Create) {
             warn!(path = %self.path.display(), %error, "failed to create a file");
         }
     }
 
-    pub fn remove(&self) {
+    pub(crate) fn remove(&self) {
         if let Err(error) = self.vfs.remove(&self.path) {
             warn!(path = %self.path.display(), %error, "failed to remove a file");
         }

@@ -93,7 +93,7 @@ struct SizingState {
 
 impl ReserveFiles {
     /// Measures the files that an earlier process left. `reserve_bytes` is the size of the member's reserve.
-    pub fn open(vfs: Arc<dyn Vfs>, dir: &DataDir, reserve_bytes: u64) -> ReserveFiles {
+    pub(crate) fn open(vfs: Arc<dyn Vfs>, dir: &DataDir, reserve_bytes: u64) -> ReserveFiles {
         ReserveFiles {
             log: ReserveFile::open(vfs.clone(), &dir.wal),
             store: ReserveFile::open(vfs, &dir.member),
@@ -109,28 +109,28 @@ impl ReserveFiles {
     }
 
     /// Notes that the WAL and the store are open.
-    pub fn started(&self) {
+    pub(crate) fn started(&self) {
         self.starting.store(false, Ordering::Release);
     }
 
     /// Notes how often the present write of the WAL has found no room. At 0 the WAL takes nothing, so spare segments do
     /// not use the reserve.
-    pub fn log_failed(&self, failures: u32) {
+    pub(crate) fn log_failed(&self, failures: u32) {
         self.log_failures.store(failures, Ordering::Release);
     }
 
-    pub fn store_bytes(&self) -> u64 {
+    pub(crate) fn store_bytes(&self) -> u64 {
         self.store.held_bytes()
     }
 
     /// Returns how much the WAL's file lacks.
-    pub fn log_missing_bytes(&self) -> u64 {
+    pub(crate) fn log_missing_bytes(&self) -> u64 {
         self.log_bytes.saturating_sub(self.log.held_bytes())
     }
 
     /// Brings the files to their sizes as far as the disk has room, the WAL's first. Returns an error other than a full
     /// disk, but only the first of a series.
-    pub fn fit(&self, store: StoreReserve, surplus: SurplusPolicy) -> Option<Error> {
+    pub(crate) fn fit(&self, store: StoreReserve, surplus: SurplusPolicy) -> Option<Error> {
         let mut sizing = self.sizing.lock();
         sizing.checkpoint_bytes = store.checkpoint_bytes;
         let wanted = store.bytes.next_multiple_of(PAGE_BYTES);
@@ -167,7 +167,7 @@ impl ReserveFiles {
     }
 
     /// Lets the WAL's file take the room that the WAL has just freed, before another process does.
-    pub fn refill_log(&self) {
+    pub(crate) fn refill_log(&self) {
         if self.log_missing_bytes() > 0 {
             let _sizing = self.sizing.lock();
             // The next call of `fit` meets the same error, and returns it.
@@ -176,7 +176,7 @@ impl ReserveFiles {
     }
 
     /// Runs a call that needs `bytes` of the disk. If the disk is full, gives up the missing room and runs it again.
-    pub fn with_reserve<T>(
+    pub(crate) fn with_reserve<T>(
         &self,
         user: SpaceUser,
         bytes: u64,
@@ -208,7 +208,7 @@ impl ReserveFiles {
 
     /// Allocates a range of the store. If the disk is full, moves the room from the store's file piece by piece. Each
     /// piece is free for a moment, and another process may take it if the member is killed just then.
-    pub fn allocate_for_store(&self, file: &dyn VFile, offset: u64, bytes: u64) -> io::Result<()> {
+    pub(crate) fn allocate_for_store(&self, file: &dyn VFile, offset: u64, bytes: u64) -> io::Result<()> {
         let whole = file.allocate(offset, bytes);
         if !is_full(&whole) || bytes > self.store.measure() + self.store.free_bytes() {
             return whole;
@@ -232,7 +232,7 @@ impl ReserveFiles {
 
     /// Runs a call that makes or renames a file. If the room that `user` may take is not enough, lends more for the
     /// time of the call.
-    pub fn with_loan<T>(&self, user: SpaceUser, call: impl Fn() -> io::Result<T>) -> io::Result<T> {
+    pub(crate) fn with_loan<T>(&self, user: SpaceUser, call: impl Fn() -> io::Result<T>) -> io::Result<T> {
         let result = self.with_reserve(user, 0, &call);
         if !is_full(&result) {
             return result;

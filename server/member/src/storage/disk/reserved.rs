@@ -34,7 +34,7 @@ struct ReservedFile {
 }
 
 impl ReservedVfs {
-    pub fn new(inner: Arc<dyn Vfs>, reserves: Arc<ReserveFiles>, dir: &DataDir) -> ReservedVfs {
+    pub(crate) fn new(inner: Arc<dyn Vfs>, reserves: Arc<ReserveFiles>, dir: &DataDir) -> ReservedVfs {
         ReservedVfs { inner, reserves, store_file: store_file(&dir.member), log_dir: dir.wal.clone() }
     }
 

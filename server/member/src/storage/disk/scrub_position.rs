@@ -26,11 +26,11 @@ pub(crate) struct ScrubPositionFile {
 }
 
 impl ScrubPositionFile {
-    pub fn new(vfs: Arc<dyn Vfs>, member_dir: &Path) -> ScrubPositionFile {
+    pub(crate) fn new(vfs: Arc<dyn Vfs>, member_dir: &Path) -> ScrubPositionFile {
         ScrubPositionFile { vfs, path: member_dir.join(FILE_NAME) }
     }
 
-    pub fn load(&self, db: &Db) -> Option<Scrub> {
+    pub(crate) fn load(&self, db: &Db) -> Option<Scrub> {
         let bytes = self.vfs.open(&self.path, OpenHow::Read).and_then(|file| {
             let mut bytes = vec![0; file.size()?.min(FILE_BYTES_MAX) as usize];
             file.read_at(&mut bytes, 0).map(|()| bytes)
@@ -39,7 +39,7 @@ impl ScrubPositionFile {
     }
 
     /// Removes the file if the scrub is between two passes.
-    pub fn save(&self, scrub: &Scrub) {
+    pub(crate) fn save(&self, scrub: &Scrub) {
         let saved = match scrub.to_bytes() {
             Some(bytes) => self.vfs.open(&self.path, OpenHow::Create).and_then(|file| {
                 file.write_at(&[IoSlice::new(&bytes)], 0)?;

@@ -41,7 +41,7 @@ struct CallTimer {
 }
 
 impl TimedVfs {
-    pub fn new(inner: Arc<dyn Vfs>) -> TimedVfs {
+    pub(crate) fn new(inner: Arc<dyn Vfs>) -> TimedVfs {
         TimedVfs { inner, timer: CallTimer { slow: SLOW } }
     }
 }

@@ -108,7 +108,7 @@ pub(super) struct ShortageLog {
 }
 
 impl SpaceTracker {
-    pub fn new(
+    pub(crate) fn new(
         reserve_bytes: u64,
         reserves: Arc<ReserveFiles>,
         dir: &DataDir,
@@ -134,59 +134,59 @@ impl SpaceTracker {
     }
 
     /// Returns a receiver of the shortage. It gets the current value and each change.
-    pub fn shortage(&self) -> watch::Receiver<Option<DiskShortage>> {
+    pub(crate) fn shortage(&self) -> watch::Receiver<Option<DiskShortage>> {
         self.short.subscribe()
     }
 
-    pub fn is_short(&self) -> bool {
+    pub(crate) fn is_short(&self) -> bool {
         self.short.borrow().is_some()
     }
 
     /// Returns how many writes were refused since the start.
-    pub fn refused(&self) -> u64 {
+    pub(crate) fn refused(&self) -> u64 {
         self.refused.load(Ordering::Relaxed)
     }
 
     /// Notes whether a write of the WAL waits for room.
-    pub fn set_log_waits(&self, waits: bool) {
+    pub(crate) fn set_log_waits(&self, waits: bool) {
         self.log_waits.store(waits, Ordering::Release);
     }
 
     /// Notes whether the last checkpoint found no room.
-    pub fn set_fold_waits(&self, waits: bool) {
+    pub(crate) fn set_fold_waits(&self, waits: bool) {
         self.fold_waits.store(waits, Ordering::Release);
     }
 
     /// Notes whether the WAL's last spare segment found no room.
-    pub fn set_spare_refused(&self, refused: bool) {
+    pub(crate) fn set_spare_refused(&self, refused: bool) {
         self.spare_refused.store(refused, Ordering::Release);
     }
 
     /// Notes how much a checkpoint wrote. The next one may need as much, or less after many small ones.
-    pub fn folded(&self, bytes: u64) {
+    pub(crate) fn folded(&self, bytes: u64) {
         let before = self.fold_bytes.load(Ordering::Relaxed);
         self.fold_bytes.store(bytes.max(before / 2), Ordering::Relaxed);
     }
 
     /// Notes how much the deletion of all keys would write.
-    pub fn set_deletion_bytes(&self, bytes: u64) {
+    pub(crate) fn set_deletion_bytes(&self, bytes: u64) {
         self.deletion_bytes.store(bytes, Ordering::Relaxed);
     }
 
     /// Returns how large the WAL of a cluster's member may stay on a nearly full disk. A follower that needs a snapshot
     /// must find room for a second store, so the WAL keeps what it can.
-    pub fn log_bytes_max(&self) -> u64 {
+    pub(crate) fn log_bytes_max(&self) -> u64 {
         if self.waits() { 0 } else { 2 * self.reserve_bytes }
     }
 
     /// Returns whether the WAL still has entries from before the start that are not applied. A new leader may have cut
     /// the WAL back to `last_index`.
-    pub fn is_replaying(&self, applied_index: u64, last_index: u64) -> bool {
+    pub(crate) fn is_replaying(&self, applied_index: u64, last_index: u64) -> bool {
         applied_index < self.replay_end.min(last_index)
     }
 
     /// Returns whether the WAL or a checkpoint waits for room.
-    pub fn waits(&self) -> bool {
+    pub(crate) fn waits(&self) -> bool {
         self.log_waits.load(Ordering::Acquire) || self.fold_waits.load(Ordering::Acquire)
     }
 }
@@ -251,12 +251,12 @@ impl SpaceNeeds {
     }
 
     /// Returns how many bytes other writes may take.
-    pub fn left_bytes(&self) -> i64 {
+    pub(crate) fn left_bytes(&self) -> i64 {
         self.worst().0.left_bytes()
     }
 
     /// Returns whether so little room is left that extra checkpoints are worth their cost.
-    pub fn is_tight(&self) -> bool {
+    pub(crate) fn is_tight(&self) -> bool {
         self.left_bytes() < signed(self.reserve_bytes * TIGHT_TIMES)
     }
 
@@ -269,7 +269,7 @@ impl SpaceNeeds {
 
     /// Returns whether the WAL may make another spare segment. On a disk that is nearly full it makes no more than it
     /// needs, and only with room that the next checkpoint does not need.
-    pub fn admits_spare(&self) -> bool {
+    pub(crate) fn admits_spare(&self) -> bool {
         let for_checkpoint = if self.one_disk { self.tree.lacks_bytes } else { 0 };
         let fits = self.log.free_bytes >= for_checkpoint.saturating_add(self.reserve_bytes);
         let is_needed_and_fits = self.log.lacks_bytes > 0 && fits;
@@ -284,7 +284,7 @@ impl SpaceNeeds {
     }
 
     /// Returns whether the next checkpoint needs the room of the WAL's spare segments.
-    pub fn wants_spares(&self) -> bool {
+    pub(crate) fn wants_spares(&self) -> bool {
         self.one_disk && self.tree.left_bytes() < 0
     }
 }

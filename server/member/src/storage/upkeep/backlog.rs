@@ -31,18 +31,18 @@ pub(crate) struct OverlayBacklog {
 }
 
 impl OverlayBacklog {
-    pub fn measure(shared: &SharedState) -> OverlayBacklog {
+    pub(crate) fn measure(shared: &SharedState) -> OverlayBacklog {
         let bytes = shared.disk.db.overlay_bytes();
         let limit = shared.disk.db.overlay_limit();
         OverlayBacklog { bytes, bytes_max: limit.max(shared.disk.overlay_bytes) * OVERLAY_TIMES_MAX, limit }
     }
 
-    pub fn allows_rest(self) -> bool {
+    pub(crate) fn allows_rest(self) -> bool {
         self.is_well_below(self.limit * OVERLAY_TIMES_MAX)
     }
 
     /// Returns true while no write is paced.
-    pub fn is_unnoticed(self) -> bool {
+    pub(crate) fn is_unnoticed(self) -> bool {
         self.is_well_below(self.bytes_max)
     }
 

@@ -98,11 +98,11 @@ pub(super) enum CheckpointPace {
 pub(super) struct StepTimer(Instant);
 
 impl StepTimer {
-    pub fn begin() -> StepTimer {
+    pub(super) fn begin() -> StepTimer {
         StepTimer(Instant::now())
     }
 
-    pub fn rest(&self) -> Duration {
+    pub(super) fn rest(&self) -> Duration {
         (self.0.elapsed() * REST_TIMES).min(REST_MAX)
     }
 }
@@ -123,7 +123,7 @@ pub(super) struct CheckpointRun<'a> {
 impl CheckpointRun<'_> {
     /// Makes the whole checkpoint, and releases the WAL segments that are no longer needed. If there is no room for it,
     /// frees what can be freed and tries once more.
-    pub fn checkpoint(&mut self) -> Result<(), Error> {
+    pub(super) fn checkpoint(&mut self) -> Result<(), Error> {
         let shared = self.shared;
         let mut folded = self.fold();
         if matches!(folded, Err(Error::NoSpace { .. })) {
@@ -137,7 +137,7 @@ impl CheckpointRun<'_> {
     }
 
     /// Ends a checkpoint that was begun without the overlay, to purge or to move pages.
-    pub fn without_fold(&mut self) -> Result<(), Error> {
+    pub(crate) fn without_fold(&mut self) -> Result<(), Error> {
         self.run_steps(true)?;
         confirm(self.shared, self.tight)
     }

@@ -50,7 +50,7 @@ pub(super) struct Defragmentation {
 }
 
 impl Defragmentation {
-    pub fn request(&mut self, to: oneshot::Sender<Result<(), DefragmentError>>) {
+    pub(super) fn request(&mut self, to: oneshot::Sender<Result<(), DefragmentError>>) {
         self.waiters.push(to);
         self.has_folded = false;
         self.folds_left = FOLDS;
@@ -62,12 +62,12 @@ impl Defragmentation {
         self.moves_max = 0;
     }
 
-    pub fn is_requested(&self) -> bool {
+    pub(super) fn is_requested(&self) -> bool {
         !self.waiters.is_empty()
     }
 
     /// Makes one checkpoint towards the goal, if a caller has asked for a defragmentation.
-    pub fn step(&mut self, shared: &SharedState) -> Result<Progress, Error> {
+    pub(super) fn step(&mut self, shared: &SharedState) -> Result<Progress, Error> {
         if self.waiters.is_empty() {
             return Ok(Progress::Done);
         }

@@ -49,7 +49,7 @@ pub(super) struct Erasure {
 }
 
 impl Erasure {
-    pub fn new() -> Erasure {
+    pub(super) fn new() -> Erasure {
         let now = Instant::now();
         Erasure {
             waiters: Vec::new(),
@@ -60,20 +60,20 @@ impl Erasure {
         }
     }
 
-    pub fn request(&mut self, shared: &SharedState, to: Waiter) {
+    pub(super) fn request(&mut self, shared: &SharedState, to: Waiter) {
         self.waiters.push(to);
         self.compact_revision = shared.reads.reader.compact_revision().unwrap_or_default();
         self.phase = Phase::Purge;
         self.progressed = Instant::now();
     }
 
-    pub fn is_requested(&self) -> bool {
+    pub(super) fn is_requested(&self) -> bool {
         !self.waiters.is_empty()
     }
 
     /// Does one step if a caller waits. An error goes to the callers. If it was a failed write, the next checkpoint
     /// meets it too, and ends the member.
-    pub fn step(&mut self, shared: &SharedState, purge_searches: bool) -> Progress {
+    pub(super) fn step(&mut self, shared: &SharedState, purge_searches: bool) -> Progress {
         if !self.is_requested() || Instant::now() < self.retry_at {
             return Progress::Done;
         }

@@ -37,7 +37,7 @@ pub(crate) struct QuotaMonitor {
 impl QuotaMonitor {
     /// Warns, ends alarms that are over, and wakes the writes that wait for room. Returns whether a write waits for a
     /// checkpoint.
-    pub fn check(&mut self, shared: &SharedState) -> bool {
+    pub(super) fn check(&mut self, shared: &SharedState) -> bool {
         let usage = shared.disk.usage();
         if let Some(usage) = usage
             && let Some(percent) = self.warnings.next(usage)

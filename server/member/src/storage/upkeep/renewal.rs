@@ -35,12 +35,12 @@ pub(super) struct DictionaryRenewal {
 }
 
 impl DictionaryRenewal {
-    pub fn new() -> DictionaryRenewal {
+    pub(super) fn new() -> DictionaryRenewal {
         DictionaryRenewal { due: Instant::now(), began: None }
     }
 
     /// Does one step if it is due.
-    pub fn work(&mut self, shared: &SharedState) {
+    pub(super) fn work(&mut self, shared: &SharedState) {
         let now = Instant::now();
         if now < self.due || shared.disk.db.stats().dictionaries == 0 || shared.disk.needs().is_tight() {
             return;

@@ -39,7 +39,10 @@ use std::sync::{
 const SESSION_TTL_S: i64 = 60;
 
 /// Responds as lock and election do: an error keeps its text and loses its code (LOCK-11).
-pub fn respond_without_code<M>(call: &GrpcCall, result: Result<M, impl Into<RpcStatus>>) -> ServiceResult<M> {
+pub(crate) fn respond_without_code<M>(
+    call: &GrpcCall,
+    result: Result<M, impl Into<RpcStatus>>,
+) -> ServiceResult<M> {
     let result = result.map_err(Into::into);
     if let Err(status) = &result {
         call.audit(|audit| audit.note_hidden_code(status.code));
@@ -48,7 +51,7 @@ pub fn respond_without_code<M>(call: &GrpcCall, result: Result<M, impl Into<RpcS
 }
 
 /// Returns the caller's lease, or grants a new one.
-pub async fn ensure_lease(call: &GrpcCall, lease: i64) -> Result<i64, RpcStatus> {
+pub(crate) async fn ensure_lease(call: &GrpcCall, lease: i64) -> Result<i64, RpcStatus> {
     if lease != 0 {
         return Ok(lease);
     }
@@ -57,18 +60,18 @@ pub async fn ensure_lease(call: &GrpcCall, lease: i64) -> Result<i64, RpcStatus>
 }
 
 /// Returns the prefix of all keys in a queue.
-pub fn prefix_of(name: &[u8]) -> Bytes {
+pub(super) fn prefix_of(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
 }
 
 /// Returns the name, a slash, and the lease in hex, with a minus if it is negative (LOCK-2).
-pub fn key_of(prefix: &[u8], lease: i64) -> Bytes {
+pub(super) fn key_of(prefix: &[u8], lease: i64) -> Bytes {
     let sign = if lease < 0 { "-" } else { "" };
     [prefix, format!("{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat().into()
 }
 
 /// Asks for the pair with the lowest create revision under the prefix. That is the owner.
-pub fn first_created(prefix: &Bytes) -> pb::RangeRequest {
+pub(crate) fn first_created(prefix: &Bytes) -> pb::RangeRequest {
     pb::RangeRequest {
         key: prefix.clone(),
         range_end: end_of_prefix(prefix).into(),
@@ -80,12 +83,12 @@ pub fn first_created(prefix: &Bytes) -> pb::RangeRequest {
 }
 
 /// Asks for the owner without its value. A call that waits must not keep a value of another client.
-pub fn first_key(prefix: &Bytes) -> pb::RangeRequest {
+pub(super) fn first_key(prefix: &Bytes) -> pb::RangeRequest {
     pb::RangeRequest { keys_only: true, ..first_created(prefix) }
 }
 
 /// Compares the key's create revision. 0 means that the key does not exist.
-pub fn created_at(key: &Bytes, revision: i64) -> Compare {
+pub(super) fn created_at(key: &Bytes, revision: i64) -> Compare {
     Compare {
         result: CompareResult::Equal.into(),
         target: CompareTarget::Create.into(),
@@ -95,16 +98,16 @@ pub fn created_at(key: &Bytes, revision: i64) -> Compare {
     }
 }
 
-pub fn op(request: Request) -> pb::RequestOp {
+pub(super) fn op(request: Request) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
 }
 
-pub fn get(key: &Bytes) -> pb::RangeRequest {
+pub(super) fn get(key: &Bytes) -> pb::RangeRequest {
     pb::RangeRequest { key: key.clone(), ..pb::RangeRequest::default() }
 }
 
 /// Returns the first pair of the range at this index in a transaction's response.
-pub fn pair_at_index(response: &TxnResponse, index: usize) -> Option<KeyValue> {
+pub(crate) fn pair_at_index(response: &TxnResponse, index: usize) -> Option<KeyValue> {
     match response.responses.get(index)?.response.as_ref()? {
         Response::ResponseRange(range) => decode_pair(range.kvs.first()?),
         _ => None,
@@ -112,12 +115,12 @@ pub fn pair_at_index(response: &TxnResponse, index: usize) -> Option<KeyValue> {
 }
 
 /// Decodes a stored pair. The store encoded it itself.
-pub fn decode_pair(bytes: &Bytes) -> Option<KeyValue> {
+pub(crate) fn decode_pair(bytes: &Bytes) -> Option<KeyValue> {
     KeyValue::decode(bytes.clone()).ok()
 }
 
 /// A key in a queue, and the revision that created it.
-pub struct QueueEntry {
+pub(crate) struct QueueEntry {
     call: Arc<GrpcCall>,
     prefix: Bytes,
     pub key: Bytes,
@@ -129,7 +132,7 @@ pub struct QueueEntry {
 impl QueueEntry {
     /// Takes a place in the queue. The transaction puts the key if it does not exist, and otherwise reads it as its
     /// first operation. If the caller leaves meanwhile, a key that the transaction created is removed again.
-    pub async fn enqueue(
+    pub(super) async fn enqueue(
         call: &GrpcCall,
         prefix: Bytes,
         key: Bytes,
@@ -155,7 +158,7 @@ impl QueueEntry {
     }
 
     /// Waits until every older key of the queue is gone, or the process stops.
-    pub async fn wait_until_first(&mut self, is_callers_lease: bool) -> Result<(), RpcStatus> {
+    pub(super) async fn wait_until_first(&mut self, is_callers_lease: bool) -> Result<(), RpcStatus> {
         self.waiting = true;
         let mut stopping = self.call.api.stopping();
         let waited = tokio::select! {
@@ -188,7 +191,7 @@ impl QueueEntry {
     }
 
     /// Reads the caller's own key again. Returns `None` if it was removed during the wait.
-    pub async fn reread(&self) -> Result<(Option<KeyValue>, Option<pb::ResponseHeader>), RpcStatus> {
+    pub(super) async fn reread(&self) -> Result<(Option<KeyValue>, Option<pb::ResponseHeader>), RpcStatus> {
         let response = self.call.range_step(get(&self.key)).await?;
         let own =
             response.kvs.first().and_then(decode_pair).filter(|own| own.create_revision == self.created);
@@ -212,7 +215,7 @@ fn revision_of(response: &TxnResponse) -> i64 {
 }
 
 /// Returns the transaction that deletes a key, unless another caller has created it again.
-pub fn delete_if_created_at(key: Bytes, revision: i64) -> pb::TxnRequest {
+pub(crate) fn delete_if_created_at(key: Bytes, revision: i64) -> pb::TxnRequest {
     let compare = vec![created_at(&key, revision)];
     let delete = pb::DeleteRangeRequest { key, ..pb::DeleteRangeRequest::default() };
     pb::TxnRequest { compare, success: vec![op(Request::RequestDeleteRange(delete))], failure: Vec::new() }

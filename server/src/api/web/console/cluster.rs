@@ -134,35 +134,35 @@ mod show {
     use cairn_insight::BackupFacts;
     use std::borrow::Borrow;
 
-    pub fn size(bytes: impl Borrow<u64>) -> String {
+    pub(super) fn size(bytes: impl Borrow<u64>) -> String {
         format_size(*bytes.borrow())
     }
 
-    pub fn count(count: impl Borrow<u64>) -> String {
+    pub(super) fn count(count: impl Borrow<u64>) -> String {
         text::grouped(*count.borrow())
     }
 
-    pub fn revision(revision: impl Borrow<i64>) -> String {
+    pub(super) fn revision(revision: impl Borrow<i64>) -> String {
         text::grouped(revision.borrow().unsigned_abs())
     }
 
-    pub fn rate(rate: impl Borrow<f64>) -> String {
+    pub(super) fn rate(rate: impl Borrow<f64>) -> String {
         text::rounded(*rate.borrow())
     }
 
-    pub fn byte_rate(bytes: impl Borrow<f64>) -> String {
+    pub(crate) fn byte_rate(bytes: impl Borrow<f64>) -> String {
         format_size(*bytes.borrow() as u64)
     }
 
-    pub fn span(ms: impl Borrow<f64>) -> String {
+    pub(super) fn span(ms: impl Borrow<f64>) -> String {
         text::span(*ms.borrow())
     }
 
-    pub fn ago(age_ms: impl Borrow<i64>) -> String {
+    pub(super) fn ago(age_ms: impl Borrow<i64>) -> String {
         text::ago(*age_ms.borrow())
     }
 
-    pub fn backup(facts: &ClusterFacts) -> String {
+    pub(super) fn backup(facts: &ClusterFacts) -> String {
         let state = |backup: &BackupFacts, now_ms: i64| match backup.point_ms {
             _ if backup.is_unheard => "has not reported since the members started".to_owned(),
             0 => "no restore point yet".to_owned(),
@@ -180,7 +180,7 @@ mod show {
         }
     }
 
-    pub fn tls_end(member: &MemberFacts) -> String {
+    pub(crate) fn tls_end(member: &MemberFacts) -> String {
         match member.certificates.iter().map(|end| end.days_left).min() {
             None => "–".to_owned(),
             Some(..0) => "expired".to_owned(),
@@ -188,7 +188,7 @@ mod show {
         }
     }
 
-    pub fn quota_percent(store: &StoreFacts) -> u32 {
+    pub(crate) fn quota_percent(store: &StoreFacts) -> u32 {
         percent(store.used_bytes as f64, store.quota_bytes as f64)
     }
 }

@@ -55,7 +55,7 @@ struct ObjectMeta {
 
 impl KubernetesObject {
     /// `json` is the value, if it is JSON.
-    pub fn parse(value: &Bytes, json: Option<&Value>) -> Option<KubernetesObject> {
+    pub(super) fn parse(value: &Bytes, json: Option<&Value>) -> Option<KubernetesObject> {
         if let Some(json) = json {
             let name = json["metadata"]["name"].as_str()?;
             let namespace = json["metadata"]["namespace"].as_str();

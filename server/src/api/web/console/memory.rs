@@ -27,7 +27,7 @@ pub(super) struct RenderMemory {
 }
 
 impl RenderMemory {
-    pub async fn reserve(client: &LocalClient) -> RenderMemory {
+    pub(super) async fn reserve(client: &LocalClient) -> RenderMemory {
         RenderMemory { _reservation: client.account().reserve(MemoryPool::Responses, RENDER_BYTES_MAX).await }
     }
 }

@@ -30,7 +30,7 @@ fn round_up(value: f64) -> f64 {
 }
 
 impl Plot {
-    pub fn new(title: &'static str, values: &[f64], format: fn(f64) -> String) -> Plot {
+    pub(super) fn new(title: &'static str, values: &[f64], format: fn(f64) -> String) -> Plot {
         let highest = values.iter().copied().fold(0.0, f64::max);
         let top = round_up(highest);
         let point = |(at, value): (usize, &f64)| {

@@ -14,7 +14,7 @@ const FIELDS_MAX: usize = 8;
 pub(super) struct Query(Vec<(Bytes, Bytes)>);
 
 impl Query {
-    pub fn parse(text: &[u8]) -> Query {
+    pub(super) fn parse(text: &[u8]) -> Query {
         let field = |field: &[u8]| {
             let spaced: Vec<u8> = field.iter().map(|&byte| if byte == b'+' { b' ' } else { byte }).collect();
             let mut parts = spaced.splitn(2, |byte| *byte == b'=').map(|part| percent_decode(part).collect());
@@ -23,16 +23,16 @@ impl Query {
         Query(text.split(|byte| *byte == b'&').take(FIELDS_MAX).map(field).collect())
     }
 
-    pub fn has(&self, name: &str) -> bool {
+    pub(super) fn has(&self, name: &str) -> bool {
         self.0.iter().any(|(known, _)| known == name)
     }
 
     /// Returns no bytes for a field that is missing.
-    pub fn bytes(&self, name: &str) -> Bytes {
+    pub(super) fn bytes(&self, name: &str) -> Bytes {
         self.0.iter().find(|(known, _)| known == name).map(|(_, value)| value.clone()).unwrap_or_default()
     }
 
-    pub fn text(&self, name: &str) -> String {
+    pub(super) fn text(&self, name: &str) -> String {
         String::from_utf8_lossy(&self.bytes(name)).into_owned()
     }
 }

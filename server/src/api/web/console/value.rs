@@ -31,7 +31,7 @@ pub(super) enum ValueFormat {
 }
 
 impl ValueFormat {
-    pub fn name(self) -> &'static str {
+    pub(super) fn name(self) -> &'static str {
         match self {
             ValueFormat::Text => "Text",
             ValueFormat::Json => "JSON",
@@ -60,7 +60,7 @@ pub(super) struct ValueView {
 
 impl ValueView {
     /// Shows the value in the format with the name `wanted` if that fits, and otherwise in the best one.
-    pub fn new(value: &Bytes, older: Option<&Bytes>, wanted: &str) -> ValueView {
+    pub(super) fn new(value: &Bytes, older: Option<&Bytes>, wanted: &str) -> ValueView {
         let json = parse_json(value);
         let is_readable = str::from_utf8(value).is_ok() || value.starts_with(PROTOBUF_MAGIC);
         let formats =

@@ -25,7 +25,7 @@ use tonic::Status;
 /// A quiet watch sends a comment this often, so that proxies keep its connection.
 const QUIET_MAX: Duration = Duration::from_secs(15);
 
-pub async fn list(caller: &LocalClient, query: KeyQuery) -> Result<Response<ResponseBody>, Status> {
+pub(super) async fn list(caller: &LocalClient, query: KeyQuery) -> Result<Response<ResponseBody>, Status> {
     let KeyQuery { key, range_end, revision, .. } = query;
     let range = pb::RangeRequest { key, range_end, revision, ..Default::default() };
     let mut reply = caller.send(Rpc::RangeStream, range).await?;
@@ -43,7 +43,7 @@ fn lines(chunk: pb::RangeStreamResponse) -> String {
     pairs.iter().map(|pair| pair_to_json(pair, true).to_string() + "\n").collect()
 }
 
-pub async fn watch(caller: &LocalClient, query: KeyQuery) -> Result<Response<ResponseBody>, Status> {
+pub(super) async fn watch(caller: &LocalClient, query: KeyQuery) -> Result<Response<ResponseBody>, Status> {
     let KeyQuery { key, range_end, revision, .. } = query;
     // A browser opens a stream that has ended again and again. Only a status stops it.
     if revision > 0 {

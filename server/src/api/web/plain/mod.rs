@@ -44,11 +44,11 @@ const REVISION: &str = "cairn-revision";
 const KEY_COPIES: usize = 4;
 
 /// Returns the part of a path that names a key.
-pub fn key_in<'a>(api: &ApiState, path: &'a str) -> Option<&'a str> {
+pub(super) fn key_in<'a>(api: &ApiState, path: &'a str) -> Option<&'a str> {
     path.strip_prefix(api.options().rest_prefix.as_deref()?)
 }
 
-pub async fn serve(caller: &LocalClient, request: Request<RequestBody>) -> Response<ResponseBody> {
+pub(super) async fn serve(caller: &LocalClient, request: Request<RequestBody>) -> Response<ResponseBody> {
     let (head, body) = request.into_parts();
     let served = async {
         let key = key_in(&caller.api, head.uri.path()).unwrap_or_default();

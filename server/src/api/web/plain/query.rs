@@ -11,7 +11,7 @@ use http::{HeaderName, Method, header, request::Parts};
 use percent_encoding::percent_decode_str;
 
 #[derive(Debug, thiserror::Error)]
-pub enum QueryError {
+pub(super) enum QueryError {
     #[error("rev must be a revision, such as ?rev=7")]
     Revision,
     #[error("{0} does not take ?{1}: GET takes prefix, rev=N and watch; DELETE takes prefix")]
@@ -27,7 +27,7 @@ pub enum QueryError {
 }
 
 #[derive(Default)]
-pub struct KeyQuery {
+pub(super) struct KeyQuery {
     pub key: Bytes,
     /// Empty for a single key.
     pub range_end: Bytes,
@@ -39,19 +39,19 @@ pub struct KeyQuery {
 }
 
 #[derive(Clone, Copy)]
-pub enum EntityTag {
+pub(super) enum EntityTag {
     Any,
     Revision(i64),
 }
 
 impl EntityTag {
-    pub fn matches(self, found: i64) -> bool {
+    pub(super) fn matches(self, found: i64) -> bool {
         !matches!(self, EntityTag::Revision(revision) if revision != found)
     }
 }
 
 impl KeyQuery {
-    pub fn parse(key: &str, head: &Parts) -> Result<KeyQuery, QueryError> {
+    pub(super) fn parse(key: &str, head: &Parts) -> Result<KeyQuery, QueryError> {
         let reads = matches!(head.method, Method::GET | Method::HEAD);
         let mut query = KeyQuery {
             key: percent_decode_str(key).collect(),
@@ -86,7 +86,7 @@ impl KeyQuery {
         }
     }
 
-    pub fn is_prefix(&self) -> bool {
+    pub(super) fn is_prefix(&self) -> bool {
         !self.range_end.is_empty()
     }
 }

@@ -19,7 +19,7 @@ const SHRINK_FACTOR: u64 = 2;
 const COMPARED_BYTES_MIN: u64 = 64 << 10;
 
 #[derive(Clone, Copy, Debug)]
-pub struct BackupContent {
+pub(crate) struct BackupContent {
     pub revision: i64,
     pub keys: u64,
     /// The bytes of the live keys and their values.
@@ -31,7 +31,7 @@ impl BackupContent {
     ///
     /// # Errors
     /// If the file is not an intact snapshot.
-    pub fn read(file: &File) -> Outcome<BackupContent> {
+    pub(super) fn read(file: &File) -> Outcome<BackupContent> {
         let source = EtcdDatabase::open(file)?;
         source.users()?;
         let mut live = HashMap::new();
@@ -49,7 +49,7 @@ impl BackupContent {
     }
 
     /// Says what a `later` backup has lost, if it cannot take the place of this one.
-    pub fn loss_in(&self, later: &BackupContent) -> Option<String> {
+    pub(crate) fn loss_in(&self, later: &BackupContent) -> Option<String> {
         if later.revision < self.revision {
             return Some(format!("the revision went back from {} to {}", self.revision, later.revision));
         }
@@ -57,7 +57,7 @@ impl BackupContent {
     }
 
     /// Says by how much `other` is smaller, if it is far smaller.
-    pub fn shrinkage_in(&self, other: &BackupContent) -> Option<String> {
+    pub(crate) fn shrinkage_in(&self, other: &BackupContent) -> Option<String> {
         if other.keys * SHRINK_FACTOR < self.keys {
             Some(format!("the store shrank from {} to {} keys", self.keys, other.keys))
         } else if self.live_bytes >= COMPARED_BYTES_MIN && other.live_bytes * SHRINK_FACTOR < self.live_bytes

@@ -17,20 +17,20 @@ use std::{
 };
 
 /// A backup has this name and `.part` until it is checked. Every attempt uses the same.
-pub const UNCHECKED: &str = "cairn-backup";
+pub(crate) const UNCHECKED: &str = "cairn-backup";
 
-pub struct BackupDir {
+pub(crate) struct BackupDir {
     pub dir: PathBuf,
     /// The directory itself.
     lock: File,
 }
 
 /// The reasons of holds, by the names of their backups.
-pub type HoldReasons = BTreeMap<String, String>;
+pub(crate) type HoldReasons = BTreeMap<String, String>;
 
 impl BackupDir {
     /// Makes the directory if it is missing, locks it, and removes what a killed run has left.
-    pub fn open(dir: &Path) -> Outcome<BackupDir> {
+    pub(super) fn open(dir: &Path) -> Outcome<BackupDir> {
         let failed = |error: io::Error| Failure::from(error).at(dir.display());
         DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(failed)?;
         let lock = File::open(dir).map_err(failed)?;
@@ -47,12 +47,12 @@ impl BackupDir {
     }
 
     /// Lists the backups, the newest first.
-    pub fn list(&self) -> io::Result<Vec<BackupFile>> {
+    pub(super) fn list(&self) -> io::Result<Vec<BackupFile>> {
         list(&self.dir)
     }
 
     /// Returns all holds, also those of backups that are gone.
-    pub fn holds(&self) -> io::Result<HoldReasons> {
+    pub(super) fn holds(&self) -> io::Result<HoldReasons> {
         let mut holds = BTreeMap::new();
         for entry in fs::read_dir(&self.dir)? {
             let entry = entry?;
@@ -69,7 +69,7 @@ impl BackupDir {
     }
 
     /// Writes a durable note that keeps a backup.
-    pub fn hold(&self, name: &str, reason: &str) -> io::Result<()> {
+    pub(super) fn hold(&self, name: &str, reason: &str) -> io::Result<()> {
         let path = self.dir.join(format!("{name}{HOLD_ENDING}"));
         let mut note = new_file::create(&path, SHARED_MODE, Leftover::Any).map_err(io::Error::other)?;
         note.write_all(format!("{reason}\n").as_bytes())?;
@@ -77,12 +77,12 @@ impl BackupDir {
         self.lock.sync_all()
     }
 
-    pub fn forget_hold(&self, name: &str) -> io::Result<()> {
+    pub(crate) fn forget_hold(&self, name: &str) -> io::Result<()> {
         self.remove(&format!("{name}{HOLD_ENDING}"))
     }
 
     /// Removes a file, unless it is gone already.
-    pub fn remove(&self, name: &str) -> io::Result<()> {
+    pub(super) fn remove(&self, name: &str) -> io::Result<()> {
         match fs::remove_file(self.dir.join(name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed,

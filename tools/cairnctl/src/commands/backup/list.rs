@@ -30,7 +30,7 @@ use std::{collections::BTreeMap, ops::RangeInclusive, path::Path};
 const FOREIGN_SHOWN_MAX: usize = 3;
 const UNSAMPLED_SHOWN_MAX: usize = 5;
 
-pub async fn run(call: &Invocation, address: &str) -> Outcome {
+pub(super) async fn run(call: &Invocation, address: &str) -> Outcome {
     let is_json = EventReporter::new(&call.values)?.json;
     let path = Path::new(address);
     let mut names = BTreeMap::new();

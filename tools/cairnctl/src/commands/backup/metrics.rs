@@ -28,14 +28,14 @@ const CONNECTION_LIFE: Duration = Duration::from_secs(10);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The state of a backup, as metrics.
-pub trait MetricsSource: Send + Sync + 'static {
+pub(super) trait MetricsSource: Send + Sync + 'static {
     fn text(&self) -> MetricsText;
     /// Adds the metrics that change with the time alone.
     fn add_ages(&self, text: &mut MetricsText);
 }
 
 #[derive(Clone, Default)]
-pub struct BackupMetrics {
+pub(crate) struct BackupMetrics {
     /// The newest comes first.
     pub backups: Vec<BackupFile>,
     pub failures: u64,
@@ -75,7 +75,7 @@ impl MetricsSource for BackupMetrics {
 }
 
 /// Replaces the file in one step.
-pub fn write(metrics: &impl MetricsSource, file: &str) -> io::Result<()> {
+pub(super) fn write(metrics: &impl MetricsSource, file: &str) -> io::Result<()> {
     let options = ReplaceOptions {
         access: FileAccess::Shared,
         temp_name: TempName::Extension("part"),
@@ -94,7 +94,7 @@ fn response(metrics: &impl MetricsSource, path: &str) -> hyper::http::Result<Res
 }
 
 /// Serves `/metrics` until the process ends.
-pub async fn serve(address: &str, metrics: watch::Receiver<impl MetricsSource>) -> Outcome {
+pub(super) async fn serve(address: &str, metrics: watch::Receiver<impl MetricsSource>) -> Outcome {
     let listener = TcpListener::bind(address).await;
     let listener =
         listener.map_err(|error| Failure::from(error).at(format_args!("--listen-metrics {address}")))?;

@@ -13,7 +13,7 @@ mod list;
 mod metrics;
 mod retention;
 mod snapshots;
-pub mod source;
+pub(super) mod source;
 mod verify;
 
 use super::{CommandAction, CommandSpec, Invocation};
@@ -40,7 +40,7 @@ const SNAPSHOT_FLAGS: &[FlagSpec] =
 const FORGET: FlagSpec = switch("forget", "Make the cluster stop expecting a continuous backup");
 const VERIFY_FLAGS: &[FlagSpec] = &joined::<5>(verify::FLAGS, READ_FLAGS);
 
-pub const COMMAND: CommandSpec = CommandSpec {
+pub(super) const COMMAND: CommandSpec = CommandSpec {
     name: "backup",
     arguments: "<directory> [options]
        cairnctl backup <directory or s3://BUCKET/PREFIX> --continuous [options]

@@ -13,7 +13,7 @@ use crate::failure::{Failure, Outcome};
 use cairn_backup::files::folder::{BackupFile, same_cluster};
 use std::{collections::BTreeMap, fs::File, io, time::Duration};
 
-pub struct RetentionPolicy {
+pub(crate) struct RetentionPolicy {
     /// Zero means no limit.
     count_max: usize,
     /// Zero means no limit.
@@ -24,7 +24,7 @@ pub struct RetentionPolicy {
 
 /// The outcome of the comparisons.
 #[derive(Default)]
-pub struct RetentionDecision {
+pub(crate) struct RetentionDecision {
     /// The backups to remove, the oldest first.
     pub expired: Vec<String>,
     /// The held backups, each with the reason.
@@ -32,12 +32,12 @@ pub struct RetentionDecision {
 }
 
 impl RetentionPolicy {
-    pub fn new(count_max: usize, age_max: Duration) -> RetentionPolicy {
+    pub(super) fn new(count_max: usize, age_max: Duration) -> RetentionPolicy {
         RetentionPolicy { count_max, age_max, contents: BTreeMap::new() }
     }
 
     /// Holds the backups that `newest` cannot replace, and names those that may go.
-    pub async fn decide(
+    pub(super) async fn decide(
         &mut self,
         backup_dir: &BackupDir,
         newest: &str,

@@ -43,7 +43,7 @@ struct BackupJob<'a> {
     has_saved: bool,
 }
 
-pub async fn run(call: &Invocation) -> Outcome {
+pub(super) async fn run(call: &Invocation) -> Outcome {
     let (outcome, has_saved) = match BackupJob::new(call).await {
         Ok(mut job) => (until_signal(job.run()).await, job.has_saved),
         Err(failure) => (Err(failure), false),

@@ -21,14 +21,14 @@ use cairn_backup::{
 };
 use std::path::{Path, PathBuf};
 
-pub const READ_FLAGS: &[FlagSpec] = &[
+pub(crate) const READ_FLAGS: &[FlagSpec] = &[
     text("identity-file", "", "age identity (private key) file for an encrypted backup"),
     text("line", "", "The backup timeline to read, if `backup list` shows several"),
 ];
 
 /// Returns the file that an address stands for, or `None` if it stands for a continuous backup. In a folder that is
 /// the newest snapshot, and standard error names it.
-pub fn file_of(address: &str) -> Outcome<Option<PathBuf>> {
+pub(crate) fn file_of(address: &str) -> Outcome<Option<PathBuf>> {
     let source = BackupSource::detect(Path::new(address))?;
     for note in source.notes() {
         eprintln!("{note}");
@@ -37,7 +37,7 @@ pub fn file_of(address: &str) -> Outcome<Option<PathBuf>> {
 }
 
 /// Lists a continuous backup. The timelines of the client's cluster come first, and "ago" counts from its clock.
-pub async fn open_reader(
+pub(crate) async fn open_reader(
     address: &str,
     values: &FlagValues,
     goal: Option<Moment>,
@@ -57,14 +57,14 @@ pub async fn open_reader(
     Ok(BackupReader::open(BackupStorage::open(address, false)?, options).await?)
 }
 
-pub fn warn_of_faults(reader: &BackupReader) {
+pub(crate) fn warn_of_faults(reader: &BackupReader) {
     for warning in reader.warnings() {
         eprintln!("{warning}");
     }
 }
 
 /// Refuses the first of these flags that is set, because only a continuous backup has what it names.
-pub fn refuse_flags(values: &FlagValues, file: &Path, names: &[&str]) -> Outcome {
+pub(crate) fn refuse_flags(values: &FlagValues, file: &Path, names: &[&str]) -> Outcome {
     match names.iter().find(|name| values.is_set(name)) {
         Some(name) => Err(Failure::arguments(format!(
             "{} is one snapshot, and --{name} needs a continuous backup",

@@ -47,7 +47,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-pub const FLAGS: &[FlagSpec] = &[
+pub(super) const FLAGS: &[FlagSpec] = &[
     text("to", "", "Verify: the revision or time to restore (default: the latest)"),
     switch("offline", "Verify: do not compare with a cluster"),
     text("work-dir", "", "Verify: scratch directory for the test restore (default: TMPDIR)"),
@@ -105,7 +105,7 @@ impl StateComparison {
     }
 }
 
-pub async fn run(call: &Invocation, address: &str) -> Outcome {
+pub(super) async fn run(call: &Invocation, address: &str) -> Outcome {
     let report = EventReporter::new(&call.values)?;
     let goal = moment::of_flag(&call.values, "to")?;
     let parent = call.values.explicit("work-dir").map_or_else(std::env::temp_dir, PathBuf::from);

@@ -29,7 +29,7 @@ const UNRECORDED: &str = "Warning: the CA that stays has signed certificates tha
                           such as those of removed members. To end them, run\n  \
                           cairnctl certificate rotate-ca";
 
-pub async fn run(call: Invocation) -> Outcome {
+pub(super) async fn run(call: Invocation) -> Outcome {
     let rotation = Rotation::connect(&call).await?;
     let mut authority = rotation.step(RotationStep::None, "").await?;
     if authority.next_id.is_empty() && authority.aborted_ids.is_empty() {

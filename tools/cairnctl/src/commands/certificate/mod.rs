@@ -7,7 +7,7 @@
 
 mod abort;
 mod rotate;
-pub mod user;
+pub(super) mod user;
 
 use super::{
     CommandAction, CommandSpec, Invocation, explained,
@@ -24,7 +24,7 @@ use crate::{
 use cairn_insight::{CertificateList, CertificateListRequest, CertifiedKey, RevokeRequest};
 use jiff::Timestamp;
 
-pub const COMMANDS: &[CommandSpec] = &[
+pub(super) const COMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "list",
         arguments: "",

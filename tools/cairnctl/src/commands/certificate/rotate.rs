@@ -57,7 +57,7 @@ struct OldClient {
     is_renewed: bool,
 }
 
-pub async fn run(call: Invocation) -> Outcome {
+pub(super) async fn run(call: Invocation) -> Outcome {
     let rotation = Rotation::connect(&call).await?;
     let timeout = call.values.duration("wait-for");
     let mut is_forced = call.values.switch("force");
@@ -74,7 +74,7 @@ pub async fn run(call: Invocation) -> Outcome {
 }
 
 impl Rotation {
-    pub async fn connect(call: &Invocation) -> Outcome<Rotation> {
+    pub(super) async fn connect(call: &Invocation) -> Outcome<Rotation> {
         check_usage(call, 0)?;
         let client = call.client().await?.repeating_writes();
         Ok(Rotation { client, report: EventReporter::new(&call.values)? })
@@ -127,7 +127,7 @@ impl Rotation {
         self.report.event("done", fields, &text)
     }
 
-    pub async fn step(&self, step: RotationStep, id: &str) -> Outcome<AuthorityFacts> {
+    pub(super) async fn step(&self, step: RotationStep, id: &str) -> Outcome<AuthorityFacts> {
         let request = RotateRequest { step: step.into(), authority_id: id.to_owned() };
         self.client
             .read(async || self.client.certificates().rotate(request.clone()).await.map_err(explained))
@@ -190,7 +190,7 @@ impl Rotation {
     }
 
     /// Fails with exit code 8 while clients need the CA that is to be dropped.
-    pub async fn check_clients(&self, authority: &AuthorityFacts, is_forced: bool) -> Outcome {
+    pub(crate) async fn check_clients(&self, authority: &AuthorityFacts, is_forced: bool) -> Outcome {
         let mut clients = self.old_clients(authority).await?;
         let began = Instant::now();
         let mut next_request = began;

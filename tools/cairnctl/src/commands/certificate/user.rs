@@ -29,13 +29,14 @@ use std::{
 };
 use x509_parser::pem::Pem;
 
-pub const WITH_CERTIFICATE: FlagSpec =
+pub(crate) const WITH_CERTIFICATE: FlagSpec =
     switch("with-certificate", "Also issue a client certificate and key; renews for an existing user").own();
-pub const DIR: FlagSpec =
+pub(crate) const DIR: FlagSpec =
     text("certificate-dir", "", "Output directory for the certificate and key (default NAME.certs)").own();
-pub const TTL: FlagSpec = duration("certificate-ttl", "365d", "Validity period of the certificate").own();
+pub(crate) const TTL: FlagSpec =
+    duration("certificate-ttl", "365d", "Validity period of the certificate").own();
 
-pub fn is_wanted(values: &FlagValues) -> Outcome<bool> {
+pub(crate) fn is_wanted(values: &FlagValues) -> Outcome<bool> {
     let is_wanted = values.switch(WITH_CERTIFICATE.name);
     if !is_wanted && let Some(flag) = [DIR.name, TTL.name].into_iter().find(|flag| values.is_set(flag)) {
         return Err(Failure::arguments(format!("--{flag} needs --with-certificate")));
@@ -43,7 +44,7 @@ pub fn is_wanted(values: &FlagValues) -> Outcome<bool> {
     Ok(is_wanted)
 }
 
-pub async fn add_user(call: &Invocation, client: &Client, user: pb::AuthUserAddRequest) -> Outcome {
+pub(crate) async fn add_user(call: &Invocation, client: &Client, user: pb::AuthUserAddRequest) -> Outcome {
     if !matches!(call.printer.format, OutputFormat::Simple | OutputFormat::Json) {
         return Err(call.printer.unsupported());
     }

@@ -60,7 +60,7 @@ struct DiskReport {
     disk: DiskStats,
 }
 
-pub fn run(call: &Invocation) -> Outcome {
+pub(super) fn run(call: &Invocation) -> Outcome {
     let is_json = check_usage(call, 0)?;
     let wanted = path::absolute(call.values.text("data-dir"))
         .map_err(|error| Failure::arguments(format!("--data-dir: {error}")))?;

@@ -23,7 +23,7 @@ struct DoctorReport<'a> {
     note: Option<&'a str>,
 }
 
-pub async fn run(call: Invocation) -> Outcome {
+pub(super) async fn run(call: Invocation) -> Outcome {
     let is_json = check_usage(&call, 0)?;
     let ClusterReport { diagnosis, note, .. } = FactsSource::new(&call.values)?.report().await?;
     if is_json {
@@ -38,7 +38,7 @@ pub async fn run(call: Invocation) -> Outcome {
     exit_with(diagnosis.severity)
 }
 
-pub fn describe(diagnosis: &Diagnosis) -> String {
+pub(super) fn describe(diagnosis: &Diagnosis) -> String {
     let mut paragraphs = Vec::new();
     if diagnosis.findings.is_empty() {
         paragraphs.push(headline(diagnosis.severity, &diagnosis.verdict));

@@ -27,7 +27,7 @@ use tonic::Response;
 const APPROXIMATE: &str =
     "There were too many prefixes to count each. The first row is exact, and the others may be too small.";
 
-pub async fn run(call: Invocation) -> Outcome {
+pub(super) async fn run(call: Invocation) -> Outcome {
     let is_json = check_usage(&call, 1)?;
     let with_history = !call.values.switch("live-only");
     let request = UsageRequest {

@@ -20,7 +20,7 @@ fn head(chars: impl Iterator<Item = char>, columns: usize) -> Vec<char> {
 }
 
 /// Cuts the middle out of a text that is wider than `columns`.
-pub fn fitted(text: &str, columns: usize) -> String {
+pub(super) fn fitted(text: &str, columns: usize) -> String {
     if text.width() <= columns {
         return text.to_owned();
     }
@@ -30,7 +30,7 @@ pub fn fitted(text: &str, columns: usize) -> String {
 }
 
 /// Cuts the start off a prefix that is wider than `columns`: its last levels distinguish it from the others.
-pub fn fitted_prefix(prefix: &str, columns: usize) -> String {
+pub(crate) fn fitted_prefix(prefix: &str, columns: usize) -> String {
     if prefix.width() <= columns {
         return prefix.to_owned();
     }
@@ -39,7 +39,7 @@ pub fn fitted_prefix(prefix: &str, columns: usize) -> String {
 }
 
 /// Returns whole lines. The first begins with `label`, and the others are indented as far.
-pub fn wrapped(label: &str, text: &str) -> String {
+pub(super) fn wrapped(label: &str, text: &str) -> String {
     let indent = label.width();
     let mut lines = label.to_owned();
     let mut width = 0;
@@ -73,7 +73,7 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Returns a sentence behind the word for its severity, which has a colour on a terminal.
-pub fn headline(severity: Severity, sentence: &str) -> String {
+pub(crate) fn headline(severity: Severity, sentence: &str) -> String {
     let colour = match severity {
         Severity::Healthy => Colour::Green,
         Severity::Warning => Colour::Yellow,
@@ -84,7 +84,7 @@ pub fn headline(severity: Severity, sentence: &str) -> String {
 }
 
 /// Returns the lines of a table. `sides` has `<` or `>` for each column. The column `flexible` gives way to the others.
-pub fn table(rows: &[Vec<String>], sides: &str, flexible: usize) -> String {
+pub(super) fn table(rows: &[Vec<String>], sides: &str, flexible: usize) -> String {
     let align = |side| if side == '<' { Align::Left } else { Align::Right };
     let aligns: Vec<Align> = sides.chars().map(align).collect();
     let mut layout = TableLayout::measure(WidthUnit::Screen, &aligns, rows);

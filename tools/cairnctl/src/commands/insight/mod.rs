@@ -26,7 +26,7 @@ use cairn_insight::diagnosis::Severity;
 use serde::Serialize;
 use tonic::{Code, Status};
 
-pub const STATUS: CommandSpec = CommandSpec {
+pub(super) const STATUS: CommandSpec = CommandSpec {
     name: "status",
     arguments: "",
     about: "Shows the cluster's health on one screen, and what to do about problems",
@@ -34,7 +34,7 @@ pub const STATUS: CommandSpec = CommandSpec {
     run: CommandAction::Leaf(|call| Box::pin(status::run(call))),
 };
 
-pub const DOCTOR: CommandSpec = CommandSpec {
+pub(crate) const DOCTOR: CommandSpec = CommandSpec {
     name: "doctor",
     arguments: "",
     about: "Diagnoses cluster problems, or tests a disk before installation",
@@ -48,7 +48,7 @@ pub const DOCTOR: CommandSpec = CommandSpec {
     }),
 };
 
-pub const TOP: CommandSpec = CommandSpec {
+pub(crate) const TOP: CommandSpec = CommandSpec {
     name: "top",
     arguments: "",
     about: "Shows the live request load by user, address, method and prefix",
@@ -60,7 +60,7 @@ pub const TOP: CommandSpec = CommandSpec {
     run: CommandAction::Leaf(|call| Box::pin(top::run(call))),
 };
 
-pub const DU: CommandSpec = CommandSpec {
+pub(crate) const DU: CommandSpec = CommandSpec {
     name: "du",
     arguments: "[prefix]",
     about: "Shows space usage by prefix, as a tree: keys, live bytes and history",
@@ -73,7 +73,7 @@ pub const DU: CommandSpec = CommandSpec {
     run: CommandAction::Leaf(|call| Box::pin(du::run(call))),
 };
 
-pub const AUDIT: CommandSpec = CommandSpec {
+pub(crate) const AUDIT: CommandSpec = CommandSpec {
     name: "audit",
     arguments: "<key>",
     about: "Searches the audit logs for who changed or deleted a key, and when",

@@ -30,7 +30,7 @@ const ETCD_NOTE: &str =
     "This is what etcd's API tells. A current Cairn also tells disks, load, certificates and events.";
 
 #[derive(Serialize)]
-pub struct ClusterReport {
+pub(crate) struct ClusterReport {
     #[serde(flatten)]
     pub diagnosis: Diagnosis,
     /// Why the facts are incomplete.
@@ -38,21 +38,21 @@ pub struct ClusterReport {
     pub cluster: Option<ClusterFacts>,
 }
 
-pub struct FactsSource {
+pub(crate) struct FactsSource {
     connector: Connector,
     /// The client of each endpoint, once it has logged in.
     clients: Vec<OnceCell<Client>>,
 }
 
 impl FactsSource {
-    pub fn new(values: &FlagValues) -> Outcome<FactsSource> {
+    pub(super) fn new(values: &FlagValues) -> Outcome<FactsSource> {
         let connector = Connector::new(values)?;
         Ok(FactsSource { clients: connector.endpoints.iter().map(|_| OnceCell::new()).collect(), connector })
     }
 
     /// # Errors
     /// If the cluster refuses the user, or the endpoints belong to different clusters.
-    pub async fn report(&self) -> Outcome<ClusterReport> {
+    pub(super) async fn report(&self) -> Outcome<ClusterReport> {
         let mut responses: FuturesUnordered<_> =
             (0..self.clients.len()).map(async |at| (at, self.fetch_facts(at).await)).collect();
         let mut best = None::<(ClusterFacts, _)>;

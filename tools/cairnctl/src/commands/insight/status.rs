@@ -28,7 +28,7 @@ const LABEL_COLUMNS: usize = 8;
 /// The columns for the name of a user or a prefix.
 const NAME_COLUMNS: usize = 32;
 
-pub async fn run(call: Invocation) -> Outcome {
+pub(super) async fn run(call: Invocation) -> Outcome {
     let is_json = check_usage(&call, 0)?;
     let report = FactsSource::new(&call.values)?.report().await?;
     if is_json { print_json(&report) } else { print::write(screen(&report).as_bytes()) }?;

@@ -31,7 +31,7 @@ use tokio::{sync::mpsc, time::sleep};
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 const EVENTS_WAITING_MAX: usize = 16;
 
-pub async fn run(call: Invocation) -> Outcome {
+pub(super) async fn run(call: Invocation) -> Outcome {
     let is_json = check_usage(&call, 0)?;
     let interval = call.values.duration("interval");
     if interval < INTERVAL_MIN {

@@ -31,7 +31,7 @@ const PLOT_ROWS: u16 = 2;
 const WIDE_COLUMNS: u16 = 60;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum TopView {
+pub(crate) enum TopView {
     All,
     /// Users, addresses, methods or prefixes.
     Ranking(usize),
@@ -40,7 +40,7 @@ pub enum TopView {
 }
 
 impl TopView {
-    pub fn for_key(key: char) -> Option<TopView> {
+    pub(super) fn for_key(key: char) -> Option<TopView> {
         match key.to_digit(7)? {
             0 => Some(TopView::All),
             5 => Some(TopView::SlowRequests),
@@ -50,7 +50,7 @@ impl TopView {
     }
 }
 
-pub struct TopScreen<'a> {
+pub(crate) struct TopScreen<'a> {
     pub report: &'a ClusterReport,
     pub view: TopView,
     pub has_colour: bool,
@@ -98,7 +98,7 @@ impl Widget for TopScreen<'_> {
 
 impl TopScreen<'_> {
     /// Returns the screen as lines, without its keys and without runs of empty lines.
-    pub fn to_text(&self) -> String {
+    pub(super) fn to_text(&self) -> String {
         let mut buffer = Buffer::empty(Rect::new(0, 0, COLUMNS as u16, ROWS));
         TopScreen { ..*self }.render(buffer.area, &mut buffer);
         let line = |cells: &[ratatui::buffer::Cell]| {

@@ -21,7 +21,7 @@ const LIFT_PAUSE: Duration = Duration::from_secs(1);
 
 /// What this run has done that an early end has to take into account.
 #[derive(Default)]
-pub struct ActionsTaken {
+pub(super) struct ActionsTaken {
     pub fence: Fence,
     /// Whether Cairn was asked to open, or was found open. A request without an answer may still be executed.
     pub opening: bool,
@@ -44,16 +44,17 @@ enum SourceState {
     Unknown,
 }
 
-pub struct AbortState {
+pub(crate) struct AbortState {
     target: TargetState,
     source: SourceState,
 }
 
 impl AbortState {
-    pub const UNKNOWN: AbortState = AbortState { target: TargetState::Unknown, source: SourceState::Unknown };
+    pub(super) const UNKNOWN: AbortState =
+        AbortState { target: TargetState::Unknown, source: SourceState::Unknown };
 
     /// Lifts the fence if that is safe. With `adopts`, that includes the fence of an earlier run that was killed.
-    pub async fn settle(sides: &ClusterPair, actions: &mut ActionsTaken, adopts: bool) -> AbortState {
+    pub(super) async fn settle(sides: &ClusterPair, actions: &mut ActionsTaken, adopts: bool) -> AbortState {
         // The fence remembers a request without an answer, and the list of alarms shows the result of any other.
         actions.fence.await_request().await.ok();
         let (target, id) = query_target(sides).await.unwrap_or((TargetState::Unknown, 0));
@@ -76,7 +77,7 @@ impl AbortState {
     }
 
     /// Adds the state and the next command to the failure that ends the migration.
-    pub fn explain(&self, failure: Failure) -> Failure {
+    pub(super) fn explain(&self, failure: Failure) -> Failure {
         let target = match self.target {
             TargetState::Unrelated => "Nothing was copied",
             TargetState::Closed => "Cairn is closed",

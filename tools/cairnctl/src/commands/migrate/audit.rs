@@ -25,7 +25,7 @@ use cairn_proto::errors;
 use std::collections::BTreeSet;
 
 /// What Cairn had when it opened.
-pub struct StateAtOpen {
+pub(crate) struct StateAtOpen {
     pub revision: i64,
     /// Whether authentication was on, and its revision.
     pub auth: (bool, u64),
@@ -35,7 +35,7 @@ pub struct StateAtOpen {
 
 /// How both sides were found equal.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum EqualityProof {
+pub(super) enum EqualityProof {
     Hashes,
     Keys,
     /// Cairn has compacted the revision. All keys are equal, apart from these many that it has changed or lacks.
@@ -45,7 +45,7 @@ pub enum EqualityProof {
 }
 
 impl EqualityProof {
-    pub fn subject(self) -> &'static str {
+    pub(super) fn subject(self) -> &'static str {
         match self {
             EqualityProof::Hashes => "hashes",
             EqualityProof::Keys | EqualityProof::OldKeys { others: 0 } => "keys",
@@ -67,7 +67,11 @@ fn late_users() -> Failure {
 }
 
 /// Checks that the source has taken no write since the opening.
-pub async fn check_source(context: &MigrationContext<'_>, source: &Client, opening: &StateAtOpen) -> Outcome {
+pub(crate) async fn check_source(
+    context: &MigrationContext<'_>,
+    source: &Client,
+    opening: &StateAtOpen,
+) -> Outcome {
     if source::last_write(source, opening.revision).await? > opening.revision {
         return Err(late_writes(opening.revision));
     }
@@ -96,7 +100,7 @@ async fn auth_state(context: &MigrationContext<'_>, source: &Client) -> Outcome<
 }
 
 /// Compares both sides at a revision that Cairn may have passed, or even compacted.
-pub async fn compare(
+pub(super) async fn compare(
     source: &Client,
     target: &Client,
     revision: i64,
@@ -137,7 +141,7 @@ pub async fn compare(
 }
 
 /// Compares the source with a Cairn that an earlier run has opened. Returns what Cairn is known to have.
-pub async fn repeat_comparison(
+pub(crate) async fn repeat_comparison(
     context: &MigrationContext<'_>,
     source: &Client,
     target: &TargetCluster,
@@ -204,7 +208,7 @@ async fn compare_users(
     Ok((enabled, revision))
 }
 
-pub fn report_over(context: &MigrationContext<'_>, revision: i64, equality: EqualityProof) -> Outcome {
+pub(crate) fn report_over(context: &MigrationContext<'_>, revision: i64, equality: EqualityProof) -> Outcome {
     let fields = || Object::new().field("revision", revision);
     let text = format!("the {} are equal at revision {revision}", equality.subject());
     context.report.event("equal", fields(), &text)?;

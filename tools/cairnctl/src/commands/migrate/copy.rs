@@ -28,34 +28,34 @@ use tokio::sync::mpsc;
 /// The most steps that are made and not sent yet.
 const STEPS_WAITING_MAX: usize = 2;
 
-pub type SourceSnapshot = EtcdDatabase<File>;
+pub(super) type SourceSnapshot = EtcdDatabase<File>;
 
 /// Makes a file without a name, so that not even a killed run leaves it behind.
-pub fn work_file(dir: &Path) -> Outcome<File> {
+pub(crate) fn work_file(dir: &Path) -> Outcome<File> {
     tempfile::tempfile_in(dir)
         .map_err(|error| Failure::from(error).at(format_args!("--work-dir {}", dir.display())))
 }
 
-pub async fn fetch(client: &Client, dir: &Path) -> Outcome<SourceSnapshot> {
+pub(super) async fn fetch(client: &Client, dir: &Path) -> Outcome<SourceSnapshot> {
     let file = work_file(dir)?;
     image::fetch(client, &file).await?;
     Ok(EtcdDatabase::open(file)?)
 }
 
 /// Returns the users and roles of a cluster, with the hashes of their passwords.
-pub async fn users(client: &Client, dir: &Path) -> Outcome<UsersStep> {
+pub(super) async fn users(client: &Client, dir: &Path) -> Outcome<UsersStep> {
     Ok(fetch(client, dir).await?.users()?)
 }
 
 /// Returns whether users, passwords and roles are the same. Old versions of etcd store no options for a user.
-pub fn same_users(one: &UsersStep, other: &UsersStep) -> bool {
+pub(crate) fn same_users(one: &UsersStep, other: &UsersStep) -> bool {
     let [users, others] =
         [one, other].map(|side| side.users.iter().map(|user| (&user.name, &user.password, &user.roles)));
     users.eq(others) && one.roles == other.roles
 }
 
 /// Sends the revisions of the snapshot that the target lacks. `goal` is the source's revision, for the status.
-pub async fn send(
+pub(super) async fn send(
     snapshot: SourceSnapshot,
     target: &mut TargetCluster,
     goal: i64,

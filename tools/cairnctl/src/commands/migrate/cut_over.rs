@@ -40,7 +40,7 @@ const LAST_COPIES_MAX: u32 = 3;
 /// How often the check for late writes is tried.
 const LATE_CHECKS_MAX: u32 = 3;
 
-pub struct CutOver {
+pub(super) struct CutOver {
     quiet_for: Duration,
     pub fences: bool,
     by_keys: bool,
@@ -57,7 +57,7 @@ pub struct CutOver {
 
 impl CutOver {
     /// Returns `None` without `--cut-over`.
-    pub fn new(values: &FlagValues) -> Outcome<Option<CutOver>> {
+    pub(super) fn new(values: &FlagValues) -> Outcome<Option<CutOver>> {
         if !values.switch("cut-over") {
             let idle = ["quiet-for", "fence", "writers-stopped", "compare-keys", "compare-after"]
                 .into_iter()
@@ -87,7 +87,7 @@ impl CutOver {
     }
 
     /// Does what is due after a turn of the follower. Returns true once Cairn is open.
-    pub async fn advance(
+    pub(super) async fn advance(
         &mut self,
         follower: &mut SourceFollower<'_>,
         actions: &mut ActionsTaken,
@@ -301,7 +301,7 @@ async fn check_late_writes(context: &MigrationContext<'_>, opening: &StateAtOpen
 }
 
 /// Ends a run that finds Cairn open: compares again, and fences a source that could still take writes.
-pub async fn repeat(
+pub(super) async fn repeat(
     cut_over: Option<&CutOver>,
     context: &MigrationContext<'_>,
     (source, target): (&Client, &TargetCluster),

@@ -28,16 +28,16 @@ use tokio::task::JoinHandle;
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the member id of the fence for the target cluster with this id.
-pub fn fence_id(target: u64) -> u64 {
+pub(crate) fn fence_id(target: u64) -> u64 {
     (FENCE_MARK << 32) | (target & u64::from(u32::MAX))
 }
 
-pub fn is_fence_id(member_id: u64) -> bool {
+pub(crate) fn is_fence_id(member_id: u64) -> bool {
     member_id >> 32 == FENCE_MARK
 }
 
 #[derive(Default)]
-pub struct Fence {
+pub(super) struct Fence {
     /// The member ids of the alarms that this run has raised, or has tried to.
     raised: BTreeSet<u64>,
     /// A request that raises the alarm. It survives an interrupt, so that the request to lift it cannot overtake it.
@@ -50,7 +50,7 @@ pub struct Fence {
 
 impl Fence {
     /// Raises the alarm under this member id, and checks that the source refuses writes.
-    pub async fn raise(&mut self, source: &Client, id: u64) -> Outcome {
+    pub(super) async fn raise(&mut self, source: &Client, id: u64) -> Outcome {
         let alarm_ids = corrupt_ids(source).await?;
         self.in_use = true;
         match self.activate(source, id, &alarm_ids).await {
@@ -74,12 +74,12 @@ impl Fence {
         self.await_request().await
     }
 
-    pub fn has_raised(&self, id: u64) -> bool {
+    pub(crate) fn has_raised(&self, id: u64) -> bool {
         self.raised.contains(&id)
     }
 
     /// Waits for the answer to a request that raises the alarm, if one is under way.
-    pub async fn await_request(&mut self) -> Outcome {
+    pub(crate) async fn await_request(&mut self) -> Outcome {
         let Some(request) = &mut self.request else { return Ok(()) };
         let response = request.await.unwrap_or_else(|error| Err(Failure::error(error.to_string())));
         self.request = None;
@@ -88,7 +88,7 @@ impl Fence {
     }
 
     /// Ends the alarms that this run has raised, and the one that a killed run has `left`. Returns whether any stood.
-    pub async fn lift(&mut self, source: &Client, left: Option<u64>) -> Outcome<bool> {
+    pub(crate) async fn lift(&mut self, source: &Client, left: Option<u64>) -> Outcome<bool> {
         assert!(
             self.request.is_none(),
             "the request to lift the fence must not overtake the one to raise it"
@@ -108,12 +108,12 @@ async fn set_alarm(source: Client, action: AlarmAction, member_id: u64) -> Outco
     source.soon(source.maintenance().alarm(request)).await.map(drop)
 }
 
-pub async fn alarms(client: &Client) -> Outcome<Vec<pb::AlarmMember>> {
+pub(super) async fn alarms(client: &Client) -> Outcome<Vec<pb::AlarmMember>> {
     Ok(client.soon(client.maintenance().alarm(pb::AlarmRequest::default())).await?.alarms)
 }
 
 /// Returns the member ids of all alarms CORRUPT.
-pub async fn corrupt_ids(client: &Client) -> Outcome<BTreeSet<u64>> {
+pub(crate) async fn corrupt_ids(client: &Client) -> Outcome<BTreeSet<u64>> {
     let corrupt = alarms(client).await?.into_iter().filter(|alarm| alarm.alarm() == AlarmType::Corrupt);
     Ok(corrupt.map(|alarm| alarm.member_id).collect())
 }
@@ -122,12 +122,12 @@ async fn member_list(source: &Client) -> Outcome<pb::MemberListResponse> {
     source.soon(source.cluster().member_list(pb::MemberListRequest::default())).await
 }
 
-pub async fn lowest_member_id(source: &Client) -> Outcome<u64> {
+pub(crate) async fn lowest_member_id(source: &Client) -> Outcome<u64> {
     Ok(member_list(source).await?.members.iter().map(|member| member.id).min().unwrap_or_default())
 }
 
 /// Returns whether the member refuses writes. The probe revokes the lease 0, which cannot exist.
-pub async fn holds(member: &Client) -> Outcome<bool> {
+pub(super) async fn holds(member: &Client) -> Outcome<bool> {
     match member.soon(member.lease().lease_revoke(pb::LeaseRevokeRequest { id: 0 })).await {
         Err(failure) if failure.is(errors::CORRUPT) => Ok(true),
         Err(failure) if !failure.is(errors::LEASE_NOT_FOUND) => Err(failure),
@@ -136,7 +136,7 @@ pub async fn holds(member: &Client) -> Outcome<bool> {
 }
 
 /// Fails unless the member refuses writes.
-pub async fn check(member: &Client) -> Outcome {
+pub(super) async fn check(member: &Client) -> Outcome {
     if holds(member).await? { Ok(()) } else { Err(broken()) }
 }
 
@@ -145,7 +145,7 @@ fn broken() -> Failure {
 }
 
 /// Connections to the voters of the source, apart from the one that the migration follows.
-pub struct OtherMembers {
+pub(super) struct OtherMembers {
     clients: BTreeMap<u64, Client>,
     /// The number of all voters.
     pub voters: usize,
@@ -153,7 +153,7 @@ pub struct OtherMembers {
 
 impl OtherMembers {
     /// Connects through the endpoints of `--from`, and then through the URLs that the remaining members advertise.
-    pub async fn connect(connector: &Connector, source: &Client) -> Outcome<OtherMembers> {
+    pub(super) async fn connect(connector: &Connector, source: &Client) -> Outcome<OtherMembers> {
         let own = source.now().await?;
         let mut members = member_list(source).await?.members;
         members.retain(|member| !member.is_learner);
@@ -182,7 +182,7 @@ impl OtherMembers {
     }
 
     /// Fails if one of them takes writes. Returns how many refused the probe; the others gave no answer.
-    pub async fn check(&self) -> Outcome<usize> {
+    pub(super) async fn check(&self) -> Outcome<usize> {
         let responses = join_all(self.clients.values().map(holds)).await;
         let responses: Vec<bool> = responses.into_iter().flatten().collect();
         if responses.contains(&false) { Err(broken()) } else { Ok(responses.len()) }

@@ -38,7 +38,7 @@ const CALLS_PER_TURN: u32 = 2;
 /// How many snapshots may be copied in a row without reaching `following`.
 const SNAPSHOTS_MAX: u32 = 5;
 
-pub struct SourceFollower<'a> {
+pub(super) struct SourceFollower<'a> {
     pub context: &'a MigrationContext<'a>,
     pub source: Client,
     pub target: TargetCluster,
@@ -58,7 +58,7 @@ pub struct SourceFollower<'a> {
 }
 
 impl<'a> SourceFollower<'a> {
-    pub fn new(context: &'a MigrationContext<'a>, source: Client, target: TargetCluster) -> Self {
+    pub(super) fn new(context: &'a MigrationContext<'a>, source: Client, target: TargetCluster) -> Self {
         SourceFollower {
             context,
             source,
@@ -74,16 +74,16 @@ impl<'a> SourceFollower<'a> {
         }
     }
 
-    pub fn revision(&self) -> i64 {
+    pub(super) fn revision(&self) -> i64 {
         self.target.mirror_status.revision
     }
 
-    pub fn lease_ids(&self) -> BTreeSet<i64> {
+    pub(crate) fn lease_ids(&self) -> BTreeSet<i64> {
         self.leases.keys().copied().collect()
     }
 
     /// Returns whether the target is far behind and getting closer, so that waiting shortens the pause.
-    pub fn is_gaining(&self) -> bool {
+    pub(crate) fn is_gaining(&self) -> bool {
         let [last, before] = self.delays;
         last > self.following_delay_max() && last < before
     }
@@ -95,7 +95,7 @@ impl<'a> SourceFollower<'a> {
     }
 
     /// Copies everything that the source has now, and shows the lag.
-    pub async fn advance(&mut self) -> Outcome {
+    pub(super) async fn advance(&mut self) -> Outcome {
         let began = Instant::now();
         self.catch_up().await?;
         self.delays = [began.elapsed(), self.delays[0]];
@@ -133,7 +133,7 @@ impl<'a> SourceFollower<'a> {
         }
     }
 
-    pub async fn source_revision(&mut self) -> Outcome<i64> {
+    pub(crate) async fn source_revision(&mut self) -> Outcome<i64> {
         let began = Instant::now();
         let header = self.source.now().await.map_err(at_source)?;
         self.source_latency = Some(began.elapsed().min(self.source_latency.unwrap_or(Duration::MAX)));
@@ -141,7 +141,7 @@ impl<'a> SourceFollower<'a> {
     }
 
     /// Copies the revisions that the source has now.
-    pub async fn catch_up(&mut self) -> Outcome {
+    pub(super) async fn catch_up(&mut self) -> Outcome {
         let goal = self.source_revision().await?;
         let revision = self.revision();
         if goal < revision {
@@ -233,7 +233,7 @@ impl<'a> SourceFollower<'a> {
     }
 
     /// Copies what has no revision for the last time. Returns whether the source has stayed the same meanwhile.
-    pub async fn copy_last(&mut self) -> Outcome<bool> {
+    pub(crate) async fn copy_last(&mut self) -> Outcome<bool> {
         self.copy_rest(true).await?;
         let mirror_status = self.target.mirror_status;
         let revision = self.source_revision().await?;

@@ -43,7 +43,7 @@ const SIGNALS_TO_GIVE_UP: u32 = 3;
 const UNKNOWN_TTL_S: i64 = 60;
 
 /// What all parts of a migration share.
-pub struct MigrationContext<'a> {
+pub(super) struct MigrationContext<'a> {
     pub sides: ClusterPair,
     pub work_dir: &'a Path,
     pub report: EventReporter,
@@ -53,12 +53,12 @@ pub struct MigrationContext<'a> {
 
 impl MigrationContext<'_> {
     /// Says what could not be compared, and why.
-    pub fn skip(&self, what: &str, reason: &str) -> Outcome {
+    pub(super) fn skip(&self, what: &str, reason: &str) -> Outcome {
         report_skipped(&self.report, what, reason)
     }
 }
 
-pub fn report_skipped(report: &EventReporter, what: &str, reason: &str) -> Outcome {
+pub(crate) fn report_skipped(report: &EventReporter, what: &str, reason: &str) -> Outcome {
     report.event("skipped", Object::new().optional("what", what), &format!("not compared: {what}: {reason}"))
 }
 
@@ -71,7 +71,7 @@ struct LiveMigration<'a> {
     failing_since: Option<Instant>,
 }
 
-pub async fn live(call: Invocation) -> Outcome {
+pub(super) async fn live(call: Invocation) -> Outcome {
     let values = &call.values;
     let cut_over = CutOver::new(values)?;
     let report = EventReporter::new(values)?;
@@ -199,7 +199,7 @@ async fn warn_of_cairn_source(source: &Client) {
     }
 }
 
-pub async fn force_open(call: Invocation) -> Outcome {
+pub(crate) async fn force_open(call: Invocation) -> Outcome {
     if !call.arguments.is_empty() {
         return Err(Failure::arguments("migrate force-open takes no arguments: name Cairn with --endpoints"));
     }

@@ -50,7 +50,7 @@ const VERIFY: &[FlagSpec] = &[
     text("work-dir", ".", "Scratch directory with space for one snapshot"),
 ];
 
-pub const COMMANDS: &[CommandSpec] = &[
+pub(super) const COMMANDS: &[CommandSpec] = &[
     restore::FROM_DATA_DIR,
     super::offline::STORAGE,
     CommandSpec {

@@ -16,7 +16,7 @@ use crate::{
 use cairn_proto::etcdserverpb::ResponseHeader;
 use futures_util::future::select_ok;
 
-pub const FLAGS: &[FlagSpec] = &[
+pub(super) const FLAGS: &[FlagSpec] = &[
     FlagSpec::new("from", FlagKind::List, "", "Endpoints of the source"),
     FlagSpec::new("to", FlagKind::List, "", "Endpoints of the target (default: --endpoints)"),
     text("from-user", "", "Source username[:password] with the root role; also the default for --user"),
@@ -28,13 +28,13 @@ pub const FLAGS: &[FlagSpec] = &[
     JSON,
 ];
 
-pub struct ClusterPair {
+pub(super) struct ClusterPair {
     pub source: Connector,
     pub target: Connector,
 }
 
 impl ClusterPair {
-    pub async fn new(call: &Invocation) -> Outcome<ClusterPair> {
+    pub(super) async fn new(call: &Invocation) -> Outcome<ClusterPair> {
         if !call.arguments.is_empty() || call.values.list("from").is_empty() {
             return Err(Failure::arguments(
                 "name the source with --from and the target with --to, and give no arguments",
@@ -57,7 +57,7 @@ impl ClusterPair {
     }
 
     /// Connects to the source and the target.
-    pub async fn connect(&self) -> Outcome<(Client, Client)> {
+    pub(super) async fn connect(&self) -> Outcome<(Client, Client)> {
         let source = self.source.connect_to_one().await.map_err(at_source)?;
         let target = self.target.connect_to_one().await.map_err(at_target)?;
         Ok((source, target))
@@ -70,7 +70,7 @@ async fn is_from_init(target: &Connector) -> bool {
 }
 
 /// Returns the first member that answers a linearizable read. It asks all at once, so a hung one costs no time.
-pub async fn any_member(side: &Connector) -> Outcome<(Client, ResponseHeader)> {
+pub(crate) async fn any_member(side: &Connector) -> Outcome<(Client, ResponseHeader)> {
     let query = async |client: Outcome<Client>| {
         let client = client?;
         client.now().await.map(|header| (client, header))
@@ -85,11 +85,11 @@ pub async fn any_member(side: &Connector) -> Outcome<(Client, ResponseHeader)> {
     select_ok(responses).await.map(|(first, _)| first)
 }
 
-pub fn at_source(failure: Failure) -> Failure {
+pub(crate) fn at_source(failure: Failure) -> Failure {
     advised(failure, "--from-user").at("source")
 }
 
-pub fn at_target(failure: Failure) -> Failure {
+pub(crate) fn at_target(failure: Failure) -> Failure {
     advised(failure, "--user").at("target")
 }
 

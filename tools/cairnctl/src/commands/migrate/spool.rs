@@ -39,7 +39,7 @@ const FILE_BYTES: u64 = 64 << 20;
 /// The pause after a small record, which lets the next one gather more changes.
 const GATHER_PAUSE: Duration = Duration::from_millis(10);
 
-pub struct ChangeSpool {
+pub(crate) struct ChangeSpool {
     /// The channel of the watch.
     channel: Channel,
     records: mpsc::Receiver<Outcome<SpoolRecord>>,
@@ -57,7 +57,7 @@ struct SpoolRecord {
 }
 
 impl ChangeSpool {
-    pub fn start(changes: ChangeWatcher, dir: &Path) -> ChangeSpool {
+    pub(super) fn start(changes: ChangeWatcher, dir: &Path) -> ChangeSpool {
         let (sender, records) = mpsc::channel(RECORDS_MAX);
         let dir = dir.to_owned();
         let channel = changes.channel.clone();
@@ -69,17 +69,17 @@ impl ChangeSpool {
         ChangeSpool { channel, records, unsent: VecDeque::new(), task }
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.unsent.is_empty() && self.records.is_empty()
     }
 
     /// Returns whether the watch has ended. [`ChangeSpool::next`] returns the cause after the last change.
-    pub fn has_ended(&self) -> bool {
+    pub(super) fn has_ended(&self) -> bool {
         self.records.is_closed()
     }
 
     /// Waits for changes, and returns whole revisions above `after` for one step. The list is empty if all were older.
-    pub async fn next(&mut self, after: i64) -> Outcome<Vec<MirrorChange>> {
+    pub(super) async fn next(&mut self, after: i64) -> Outcome<Vec<MirrorChange>> {
         if self.unsent.is_empty() {
             let received = async { Ok(self.records.recv().await) };
             let record = in_time(&self.channel, received).await.map_err(at_source)?;

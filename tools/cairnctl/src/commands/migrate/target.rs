@@ -17,14 +17,14 @@ use std::time::{Duration, Instant};
 use tonic::{Code, Request, Status};
 
 /// A step ends with the revision in which it reaches this size. So most steps need no parts.
-pub const STEP_BYTES: usize = PART_BYTES * 3 / 4;
+pub(super) const STEP_BYTES: usize = PART_BYTES * 3 / 4;
 
 /// How often a cut-over tries a step that another command has overtaken.
 const OVERTAKEN_STEPS_MAX: usize = 50;
 
-pub const NOT_CAIRN: &str = "cairn: this server takes no migration: --to must name Cairn";
+pub(crate) const NOT_CAIRN: &str = "cairn: this server takes no migration: --to must name Cairn";
 
-pub struct TargetCluster {
+pub(super) struct TargetCluster {
     pub client: Client,
     pub mirror_status: MirrorStatus,
     /// The shortest time that a step has taken.
@@ -34,7 +34,7 @@ pub struct TargetCluster {
 }
 
 impl TargetCluster {
-    pub async fn new(client: Client) -> Outcome<TargetCluster> {
+    pub(super) async fn new(client: Client) -> Outcome<TargetCluster> {
         Ok(TargetCluster {
             mirror_status: call(&client, StepRequest::default()).await?,
             client,
@@ -43,23 +43,23 @@ impl TargetCluster {
         })
     }
 
-    pub async fn cluster_id(&self) -> Outcome<u64> {
+    pub(super) async fn cluster_id(&self) -> Outcome<u64> {
         Ok(self.client.now().await.map_err(at_target)?.cluster_id)
     }
 
     /// Fails if another command has opened the cluster meanwhile.
-    pub async fn check_closed(&self) -> Outcome {
+    pub(crate) async fn check_closed(&self) -> Outcome {
         let closed = call(&self.client, StepRequest::default()).await?.mirror.is_active();
         if closed { Ok(()) } else { Err(Failure::transient("another command has opened Cairn")) }
     }
 
     /// Makes the empty cluster a mirror of the cluster with the id `source`.
-    pub async fn begin(&mut self, source: u64) -> Outcome {
+    pub(super) async fn begin(&mut self, source: u64) -> Outcome {
         self.mirror_status.mirror.source = source;
         self.step(MirrorStep::Begin(())).await
     }
 
-    pub async fn step(&mut self, mut step: MirrorStep) -> Outcome {
+    pub(super) async fn step(&mut self, mut step: MirrorStep) -> Outcome {
         let needs_its_revision = matches!(step, MirrorStep::Leap(_) | MirrorStep::Open(()));
         if !self.is_cutting_over || needs_its_revision {
             return self.send(step).await;

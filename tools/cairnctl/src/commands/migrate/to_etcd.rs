@@ -61,7 +61,7 @@ struct WrittenDirs {
     names: Vec<(u64, String)>,
 }
 
-pub async fn to_etcd(call: Invocation) -> Outcome {
+pub(super) async fn to_etcd(call: Invocation) -> Outcome {
     let [dir] = call.arguments.as_slice() else {
         return Err(Failure::arguments("migrate to-etcd needs the name of a new directory"));
     };

@@ -44,7 +44,7 @@ struct DifferenceReport {
     named_max: i64,
 }
 
-pub async fn verify(call: Invocation) -> Outcome {
+pub(super) async fn verify(call: Invocation) -> Outcome {
     let requested = call.values.number("rev");
     let named_max = call.values.number("limit");
     if requested < 0 || named_max < 0 {

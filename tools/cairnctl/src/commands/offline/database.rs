@@ -22,10 +22,10 @@ use std::{
 };
 
 /// The last version whose databases do not name it.
-pub const UNNAMED: Version = Version::new(3, 5);
+pub(crate) const UNNAMED: Version = Version::new(3, 5);
 const RECORD: &[u8] = b"storageVersion";
 
-pub fn version(path: &Path) -> Outcome<Version> {
+pub(super) fn version(path: &Path) -> Outcome<Version> {
     if let Some(version) = EtcdDatabase::open(File::open(path)?)?.storage_version() {
         return Ok(version);
     }
@@ -36,7 +36,7 @@ pub fn version(path: &Path) -> Outcome<Version> {
         .ok_or_else(|| Failure::error("missing term information: start etcd 3.5 on it first"))
 }
 
-pub fn rewrite(path: &Path, version: Option<Version>) -> Outcome {
+pub(super) fn rewrite(path: &Path, version: Option<Version>) -> Outcome {
     let old = File::open(path)?;
     let part = PartialFile::begin(path)?;
     let metadata = old.metadata()?;

@@ -28,12 +28,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-pub const DATA_DIR: FlagSpec =
+pub(super) const DATA_DIR: FlagSpec =
     text("data-dir", "", "Operate offline on this data directory of a stopped member");
-pub const TIMEOUT: FlagSpec =
+pub(super) const TIMEOUT: FlagSpec =
     duration("timeout", "10s", "How long to wait for a member's file lock; 0 waits indefinitely");
 
-pub const DEFRAG: CommandSpec = CommandSpec {
+pub(crate) const DEFRAG: CommandSpec = CommandSpec {
     name: "defrag",
     arguments: "--data-dir {dir}",
     about: "Makes the file of a stopped member smaller",
@@ -41,7 +41,7 @@ pub const DEFRAG: CommandSpec = CommandSpec {
     run: CommandAction::Leaf(|call| Box::pin(defrag(call))),
 };
 
-pub const HASH_KV: CommandSpec = CommandSpec {
+pub(super) const HASH_KV: CommandSpec = CommandSpec {
     name: "hashkv",
     arguments: "<snapshot, database or data dir>",
     about: "Prints the KV history hash of a snapshot or a stopped member",
@@ -49,7 +49,7 @@ pub const HASH_KV: CommandSpec = CommandSpec {
     run: CommandAction::Leaf(|call| Box::pin(hash_kv(call))),
 };
 
-pub const STORAGE: CommandSpec = CommandSpec {
+pub(crate) const STORAGE: CommandSpec = CommandSpec {
     name: "storage",
     arguments: "--data-dir {dir} --target-version {X.Y}",
     about: "Migrates a stopped etcd's data directory to another etcd version",
@@ -139,7 +139,7 @@ fn log_event(call: &Invocation, level: &str, message: &str, fields: &[(&str, &st
     })
 }
 
-pub async fn defrag(call: Invocation) -> Outcome {
+pub(super) async fn defrag(call: Invocation) -> Outcome {
     require(&call, &[DATA_DIR.name])?;
     let dir = call.values.text(DATA_DIR.name);
     let failed =

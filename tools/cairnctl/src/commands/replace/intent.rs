@@ -20,16 +20,16 @@ const TTL_COUNT: i64 = 1 << 20;
 
 /// Says which member a new one replaces.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ReplaceIntent {
+pub(super) struct ReplaceIntent {
     ttl_s: i64,
 }
 
 impl ReplaceIntent {
-    pub fn to_replace(old_id: u64) -> ReplaceIntent {
+    pub(crate) fn to_replace(old_id: u64) -> ReplaceIntent {
         ReplaceIntent { ttl_s: TTL_S_MIN + (old_id % TTL_COUNT as u64) as i64 }
     }
 
-    pub async fn read(client: &Client, new_name: &str) -> Outcome<Option<ReplaceIntent>> {
+    pub(super) async fn read(client: &Client, new_name: &str) -> Outcome<Option<ReplaceIntent>> {
         let request = pb::LeaseTimeToLiveRequest { id: lease_id(new_name), keys: true };
         let lease = client.soon(client.lease().lease_time_to_live(request)).await?;
         let is_record =
@@ -38,7 +38,7 @@ impl ReplaceIntent {
     }
 
     /// Replaces any other record for this name.
-    pub async fn write(self, client: &Client, new_name: &str) -> Outcome {
+    pub(super) async fn write(self, client: &Client, new_name: &str) -> Outcome {
         if ReplaceIntent::read(client, new_name).await? == Some(self) {
             return Ok(());
         }
@@ -47,7 +47,7 @@ impl ReplaceIntent {
         client.soon(client.lease().lease_grant(request)).await.map(drop)
     }
 
-    pub async fn clear(client: &Client, new_name: &str) -> Outcome {
+    pub(super) async fn clear(client: &Client, new_name: &str) -> Outcome {
         if ReplaceIntent::read(client, new_name).await?.is_none() {
             return Ok(());
         }

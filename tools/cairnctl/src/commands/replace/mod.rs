@@ -28,7 +28,7 @@ use request::{ReplaceError, ReplaceRequest};
 use std::time::{Duration, Instant};
 use survey::MemberSurvey;
 
-pub const COMMAND: CommandSpec = CommandSpec {
+pub(super) const COMMAND: CommandSpec = CommandSpec {
     name: "replace",
     arguments: "<old name or ID> <new name> --peer-urls {URLs} [options]",
     about: "Adds a learner, promotes it once it has caught up, and removes the old member",

@@ -10,7 +10,7 @@ use cairn_proto::etcdserverpb::Member;
 
 /// A member, and what it said about itself.
 #[derive(Clone, Debug)]
-pub struct MemberProbe {
+pub(super) struct MemberProbe {
     pub member: Member,
     pub responds: bool,
     pub leads: bool,
@@ -20,13 +20,13 @@ pub struct MemberProbe {
 
 impl MemberProbe {
     /// Returns the name, or the id of a member that has never started.
-    pub fn label(&self) -> String {
+    pub(super) fn label(&self) -> String {
         if self.member.name.is_empty() { format!("{:x}", self.member.id) } else { self.member.name.clone() }
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ReplaceStep {
+pub(super) enum ReplaceStep {
     AddLearner,
     /// The operator has to start the new member.
     AwaitStart,
@@ -41,7 +41,7 @@ pub enum ReplaceStep {
 
 /// Why no step is safe now.
 #[derive(PartialEq, Eq, Debug, thiserror::Error)]
-pub enum UnsafeStep {
+pub(super) enum UnsafeStep {
     #[error(
         "{silent} does not answer at its client URLs, so the quorum may need {old}: start or replace {silent} first"
     )]
@@ -51,7 +51,7 @@ pub enum UnsafeStep {
 }
 
 /// Returns the next step, or why there is no safe one. `old` and `new` are those of the `members` that exist.
-pub fn next(
+pub(super) fn next(
     members: &[MemberProbe],
     old: Option<&MemberProbe>,
     new: Option<&MemberProbe>,

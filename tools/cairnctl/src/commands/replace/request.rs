@@ -12,7 +12,7 @@ use crate::{
 };
 use cairn_core::urls::{printed, validate_url};
 
-pub struct ReplaceRequest {
+pub(super) struct ReplaceRequest {
     /// A name or an id.
     pub old: String,
     pub new_name: String,
@@ -23,7 +23,7 @@ pub struct ReplaceRequest {
 }
 
 /// Why the command does not continue.
-pub struct ReplaceError {
+pub(super) struct ReplaceError {
     pub reason: String,
     /// What the operator does next. It names a command.
     pub advice: String,
@@ -35,7 +35,7 @@ impl ReplaceError {
     }
 
     /// Names a learner that takes the place which the new member needs.
-    pub fn of_learner(learner: &MemberProbe) -> ReplaceError {
+    pub(super) fn of_learner(learner: &MemberProbe) -> ReplaceError {
         let label = learner.label();
         let urls = learner.member.peer_urls.join(",");
         ReplaceError {
@@ -46,7 +46,7 @@ impl ReplaceError {
 }
 
 impl ReplaceRequest {
-    pub fn new(call: &Invocation) -> Outcome<ReplaceRequest> {
+    pub(super) fn new(call: &Invocation) -> Outcome<ReplaceRequest> {
         // The old member may be removed before the cluster sees these URLs.
         let urls = |flag: &str| -> Outcome<Vec<String>> {
             let checked = |url: &String| match validate_url(url) {
@@ -71,12 +71,12 @@ impl ReplaceRequest {
         }
     }
 
-    pub fn has_new_urls(&self, seen: &MemberProbe) -> bool {
+    pub(crate) fn has_new_urls(&self, seen: &MemberProbe) -> bool {
         seen.member.peer_urls.iter().any(|url| self.peer_urls.contains(url))
     }
 
     /// Returns the id of the old member, or `None` if it is gone. `intent` is the record of an earlier run.
-    pub fn identify(
+    pub(super) fn identify(
         &self,
         members: &[MemberProbe],
         intent: Option<ReplaceIntent>,

@@ -13,7 +13,7 @@ use std::net::IpAddr;
 const CLIENT_PORT_DEFAULT: u16 = 2379;
 
 /// Returns the flags that say who the new member is, and which cluster it joins.
-pub fn join_flags(request: &ReplaceRequest, members: &[MemberProbe]) -> String {
+pub(crate) fn join_flags(request: &ReplaceRequest, members: &[MemberProbe]) -> String {
     let mut cluster = Vec::new();
     for seen in members {
         let name = if request.has_new_urls(seen) { request.new_name.clone() } else { seen.label() };
@@ -28,7 +28,7 @@ pub fn join_flags(request: &ReplaceRequest, members: &[MemberProbe]) -> String {
 }
 
 /// Returns the flags that say where it listens. `model` is a member that has started.
-pub fn listen_flags(request: &ReplaceRequest, model: &Member) -> String {
+pub(crate) fn listen_flags(request: &ReplaceRequest, model: &Member) -> String {
     let proposed = [proposed_client_url(&request.peer_urls[0], model)];
     let clients = if request.client_urls.is_empty() { &proposed[..] } else { &request.client_urls };
     format!(
@@ -40,7 +40,7 @@ pub fn listen_flags(request: &ReplaceRequest, model: &Member) -> String {
 }
 
 /// Returns whether the new member or its `model` speaks TLS.
-pub fn needs_tls(request: &ReplaceRequest, model: &Member) -> bool {
+pub(super) fn needs_tls(request: &ReplaceRequest, model: &Member) -> bool {
     let all = [&request.peer_urls, &request.client_urls, &model.peer_urls, &model.client_urls];
     all.into_iter().flatten().any(|url| is_secure(url))
 }

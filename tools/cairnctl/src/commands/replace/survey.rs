@@ -14,20 +14,20 @@ use cairn_proto::etcdserverpb as pb;
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
 
-pub struct MemberSurvey {
+pub(crate) struct MemberSurvey {
     connector: Connector,
     /// Connections to the voters that answer, by id.
     pub clients: BTreeMap<u64, Client>,
 }
 
 impl MemberSurvey {
-    pub fn new(connector: Connector) -> MemberSurvey {
+    pub(super) fn new(connector: Connector) -> MemberSurvey {
         MemberSurvey { connector, clients: BTreeMap::new() }
     }
 
     /// Lists the members, and asks each for its status. Also returns a client for changes, if possible not of the
     /// member `leaving`.
-    pub async fn members(&mut self, leaving: Option<u64>) -> Outcome<(Client, Vec<MemberProbe>)> {
+    pub(super) async fn members(&mut self, leaving: Option<u64>) -> Outcome<(Client, Vec<MemberProbe>)> {
         let known = std::mem::take(&mut self.clients);
         let staying = |clients: &BTreeMap<u64, Client>| {
             clients.iter().find(|(id, _)| Some(**id) != leaving).map(|(_, client)| client.clone())

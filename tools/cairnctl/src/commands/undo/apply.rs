@@ -39,7 +39,7 @@ const STEPS_MAX: usize = 8192;
 /// How often one transaction is tried while its keys or leases change.
 const ATTEMPTS_MAX: usize = 8 + STEPS_MAX;
 
-pub struct UndoWriter<'p> {
+pub(crate) struct UndoWriter<'p> {
     client: Client,
     /// In the order of their writes.
     steps: Vec<&'p UndoStep>,
@@ -55,7 +55,11 @@ pub struct UndoWriter<'p> {
 
 impl<'p> UndoWriter<'p> {
     /// Finds out how many steps the cluster takes in one transaction, by transactions that only compare.
-    pub async fn new(client: &Client, values: &FlagValues, plan: &'p UndoPlan) -> Outcome<UndoWriter<'p>> {
+    pub(super) async fn new(
+        client: &Client,
+        values: &FlagValues,
+        plan: &'p UndoPlan,
+    ) -> Outcome<UndoWriter<'p>> {
         let bytes_max = usize::try_from(values.number("max-request-bytes")).ok().filter(|bytes| *bytes > 0);
         let mut steps = Vec::from_iter(&plan.steps);
         steps.sort_by_key(|step| growth(step));
@@ -87,7 +91,7 @@ impl<'p> UndoWriter<'p> {
         Ok(writer)
     }
 
-    pub fn is_atomic(&self) -> bool {
+    pub(crate) fn is_atomic(&self) -> bool {
         self.fitting(&self.steps) == self.steps.len()
     }
 
@@ -102,7 +106,7 @@ impl<'p> UndoWriter<'p> {
         steps.iter().take(self.steps_max).take_while(fits).count().max(1).min(steps.len())
     }
 
-    pub async fn run(&mut self) -> Outcome {
+    pub(super) async fn run(&mut self) -> Outcome {
         let is_atomic = self.is_atomic();
         let all = self.steps.clone();
         let mut rest = &all[..];

@@ -36,7 +36,7 @@ const FLAGS: &[FlagSpec] = &[
     text("from", "", "Read the old keys from this backup or snapshot"),
 ];
 
-pub const COMMAND: CommandSpec = CommandSpec {
+pub(super) const COMMAND: CommandSpec = CommandSpec {
     name: "undo",
     arguments: "<key> [range_end] --to <revision or time> [options]",
     about: "Reverts a key or a prefix to an earlier revision or time, using new writes",
@@ -67,7 +67,7 @@ const REPEATED_FLAGS: [&str; 16] = [
 ];
 
 /// Returns an `undo` for the same keys of the same cluster as this command line.
-pub fn command_line(call: &Invocation, more: &str) -> String {
+pub(super) fn command_line(call: &Invocation, more: &str) -> String {
     let typed = |name: &str| call.values.typed(name).map(str::to_owned);
     let flag = |name: &str, value: String| match value.as_str() {
         "true" => format!("--{name}"),

@@ -30,7 +30,7 @@ use std::{
     path::Path,
 };
 
-pub struct UndoStep {
+pub(super) struct UndoStep {
     pub key: Bytes,
     /// The pair when the plan was made.
     pub present: Option<KeyValue>,
@@ -39,7 +39,7 @@ pub struct UndoStep {
 }
 
 impl UndoStep {
-    pub fn word(&self) -> &'static str {
+    pub(super) fn word(&self) -> &'static str {
         match (&self.present, &self.wanted) {
             (None, _) => "restore",
             (_, None) => "delete",
@@ -47,12 +47,12 @@ impl UndoStep {
         }
     }
 
-    pub fn change(&self) -> KeyChange<'_> {
+    pub(super) fn change(&self) -> KeyChange<'_> {
         KeyChange { word: self.word(), before: self.present.as_ref(), after: self.wanted.as_ref() }
     }
 }
 
-pub struct UndoPlan {
+pub(crate) struct UndoPlan {
     pub to: i64,
     pub planned_at: i64,
     /// In the order of the keys.
@@ -61,12 +61,12 @@ pub struct UndoPlan {
     pub gone_leases: BTreeMap<i64, u64>,
 }
 
-pub fn is_same(one: Option<&KeyValue>, other: Option<&KeyValue>) -> bool {
+pub(super) fn is_same(one: Option<&KeyValue>, other: Option<&KeyValue>) -> bool {
     one.map(|pair| (&pair.value, pair.lease)) == other.map(|pair| (&pair.value, pair.lease))
 }
 
 impl UndoPlan {
-    pub async fn make(
+    pub(super) async fn make(
         client: &Client,
         values: &FlagValues,
         keys: RangeRequest,

@@ -19,16 +19,16 @@ use crate::outcome::{Failure, Outcome};
 use crate::target;
 
 /// Has the new user as `NAME:PASSWORD`, which `--user` takes.
-pub const LOGIN_FILE: &str = "salvage.login";
+pub(crate) const LOGIN_FILE: &str = "salvage.login";
 
 #[derive(Serialize)]
-pub struct Lockout {
+pub(crate) struct Lockout {
     pub user: String,
     pub suspended: Vec<SuspendedUser>,
 }
 
 /// Turns authentication on, takes all roles from all users, and adds an administrator whose login goes into `dir`.
-pub fn lock_out(batch: &mut Batch<'_>, dir: &Path) -> Outcome<Lockout> {
+pub(crate) fn lock_out(batch: &mut Batch<'_>, dir: &Path) -> Outcome<Lockout> {
     let auth = stored_auth(batch.small_scan(SmallTree::Auth)?)?;
     let name = format!("salvage-{:016x}", target::random()?);
     let password = format!("{:016x}{:016x}", target::random()?, target::random()?);

@@ -49,7 +49,7 @@ const BUMP: u64 = 1_000_000_000;
 const LOST_LEASE_TTL_S: i64 = 3_600;
 const REPORT_FILE: &str = "salvage.json";
 
-pub fn run(args: &SalvageArgs, output: &mut Output) -> Outcome {
+pub(crate) fn run(args: &SalvageArgs, output: &mut Output) -> Outcome {
     let paths = MemberPaths::find_damaged(&args.surgery.place)?;
     let log_dir = paths.log.clone().ok_or_else(|| {
         Failure::Unable(format!(

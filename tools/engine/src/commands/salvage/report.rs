@@ -78,7 +78,7 @@ impl AffectedKey {
 
 impl SalvageReport {
     /// Returns the report of a store alone, without a WAL.
-    pub fn new(
+    pub(super) fn new(
         args: &cli::SurgeryArgs,
         base: &Store,
         loss: StoreLoss,
@@ -112,7 +112,7 @@ impl SalvageReport {
         self.keys.len() + self.key_ranges.len() + self.lost_records.len()
     }
 
-    pub fn print(&self, output: &mut Output) -> Outcome {
+    pub(super) fn print(&self, output: &mut Output) -> Outcome {
         let may_lack_entries = self.lost.is_some() || self.may_be_behind;
         let loss_count = self.losses_in_store() as u64 + u64::from(may_lack_entries);
         let verdict = Soundness::from_damages(loss_count);

@@ -30,7 +30,7 @@ pub(super) struct Eviction {
 
 impl Eviction {
     /// Returns whether the connection must allow no new stream from now on.
-    pub fn on_misplaced(&mut self, now: Instant, round_trip: Duration) -> bool {
+    pub(crate) fn on_misplaced(&mut self, now: Instant, round_trip: Duration) -> bool {
         let is_cycle = self.last_misplaced.replace(now).is_some_and(|last| now - last < CYCLE_MAX);
         if is_cycle {
             self.shutdown_at.get_or_insert(now + HOLD + 2 * round_trip);
@@ -38,13 +38,13 @@ impl Eviction {
         is_cycle
     }
 
-    pub fn deadline(&self) -> Option<Instant> {
+    pub(super) fn deadline(&self) -> Option<Instant> {
         self.shutdown_at
     }
 
     /// Returns true once, when the connection must shut down.
     #[inline]
-    pub fn take_due(&mut self, now: Instant) -> bool {
+    pub(super) fn take_due(&mut self, now: Instant) -> bool {
         self.shutdown_at.take_if(|at| *at <= now).is_some()
     }
 }

@@ -40,7 +40,7 @@ pub(super) struct FlowController {
 }
 
 impl FlowController {
-    pub fn new(account: &Account, now: Instant) -> FlowController {
+    pub(super) fn new(account: &Account, now: Instant) -> FlowController {
         FlowController {
             window: account.charge(MemoryPool::Windows, 0),
             measured: (now, 0),
@@ -52,7 +52,7 @@ impl FlowController {
     }
 
     /// Returns true if all open streams have memory. Otherwise the owner refuses a new one, and asks again.
-    pub fn covers_streams(&mut self, machine: &Connection) -> bool {
+    pub(crate) fn covers_streams(&mut self, machine: &Connection) -> bool {
         let needed = stream_bytes(machine);
         while self.streams.bytes() < needed {
             if !self.streams.try_resize(self.streams.bytes() + STEP_BYTES) {
@@ -63,7 +63,7 @@ impl FlowController {
     }
 
     /// Notes that the owner has refused a stream.
-    pub fn refused_stream(&mut self, machine: &mut Connection, now: Instant) {
+    pub(crate) fn refused_stream(&mut self, machine: &mut Connection, now: Instant) {
         self.streams.account().count_rejection(MemoryPool::Streams);
         let was_limited = self.limited_until.is_some();
         self.limited_until = Some(now + RESTRICTED_FOR);
@@ -74,14 +74,14 @@ impl FlowController {
     }
 
     /// Ends a turn.
-    pub fn adjust(&mut self, machine: &mut Connection, now: Instant) {
+    pub(super) fn adjust(&mut self, machine: &mut Connection, now: Instant) {
         self.size_window(machine, now);
         self.throttle(machine, now);
         self.release_streams(machine, now);
     }
 
     /// Returns when [`FlowController::adjust`] has something to do, even if the client is silent.
-    pub fn deadline(&self) -> Option<Instant> {
+    pub(super) fn deadline(&self) -> Option<Instant> {
         self.clogged_since.map(|since| since + CLOGGED_FOR).into_iter().chain(self.limited_until).min()
     }
 

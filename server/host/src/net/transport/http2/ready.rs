@@ -17,7 +17,7 @@ use std::{
 };
 
 #[derive(Clone, Default)]
-pub struct ReadyQueue(Arc<Mutex<ReadyState>>);
+pub(crate) struct ReadyQueue(Arc<Mutex<ReadyState>>);
 
 #[derive(Default)]
 struct ReadyState {
@@ -27,26 +27,26 @@ struct ReadyState {
 }
 
 /// The waker of one stream.
-pub struct StreamWaker {
+pub(crate) struct StreamWaker {
     stream: StreamId,
     is_woken: AtomicBool,
     ready: ReadyQueue,
 }
 
 impl ReadyQueue {
-    pub fn waker_for(&self, stream: StreamId) -> Arc<StreamWaker> {
+    pub(crate) fn waker_for(&self, stream: StreamId) -> Arc<StreamWaker> {
         Arc::new(StreamWaker { stream, is_woken: AtomicBool::new(false), ready: self.clone() })
     }
 
     /// Moves the woken streams to `due`. From now on the task counts as awake.
-    pub fn take(&self, due: &mut VecDeque<StreamId>) {
+    pub(super) fn take(&self, due: &mut VecDeque<StreamId>) {
         let mut woken = self.lock();
         woken.task = None;
         due.extend(woken.streams.drain(..));
     }
 
     /// Returns false if a stream was woken. Otherwise the next one wakes `task`.
-    pub fn sleep(&self, task: &Waker) -> bool {
+    pub(super) fn sleep(&self, task: &Waker) -> bool {
         let mut woken = self.lock();
         woken.task = woken.streams.is_empty().then(|| task.clone());
         woken.task.is_some()
@@ -59,7 +59,7 @@ impl ReadyQueue {
 
 impl StreamWaker {
     /// Returns the waker for a poll of the stream, which may now be woken again.
-    pub fn arm(self: &Arc<StreamWaker>) -> Waker {
+    pub(super) fn arm(self: &Arc<StreamWaker>) -> Waker {
         // A swap, so that the poll sees what happened before a wake-up that found the flag set.
         self.is_woken.swap(false, AcqRel);
         self.clone().into()

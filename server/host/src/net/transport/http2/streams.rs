@@ -39,9 +39,9 @@ use std::{
 use tokio::{task::coop::has_budget_remaining, time::Instant};
 
 /// While a connection has this much unsent data, its pausable bodies make no more.
-pub const UNSENT_BYTES_MAX: usize = 64 << 20;
+pub(crate) const UNSENT_BYTES_MAX: usize = 64 << 20;
 /// A stream that its client does not read may keep others paused for this long.
-pub const PAUSE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const PAUSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection keeps this many slots for futures, so that a request need not allocate one.
 const FREE_SLOTS_MAX: usize = 8;
 /// A connection without streams keeps capacity for this many.
@@ -49,7 +49,7 @@ const IDLE_CAPACITY: usize = 64;
 
 type FutureSlot<F> = Pin<Box<Option<F>>>;
 
-pub struct StreamSet<H, F> {
+pub(crate) struct StreamSet<H, F> {
     handler: H,
     streams: StreamMap<StreamTask<F>>,
     ready: ReadyQueue,
@@ -88,7 +88,7 @@ fn call_handler<F>(
 }
 
 impl<H: FnMut(&RequestHead, IncomingBody) -> F, F: Future<Output = ServiceResponse>> StreamSet<H, F> {
-    pub fn new(handler: H, has_budget: bool) -> StreamSet<H, F> {
+    pub(super) fn new(handler: H, has_budget: bool) -> StreamSet<H, F> {
         let whole_bytes_max = if has_budget { THROTTLED_WINDOW_BYTES } else { usize::MAX };
         StreamSet {
             handler,
@@ -102,7 +102,7 @@ impl<H: FnMut(&RequestHead, IncomingBody) -> F, F: Future<Output = ServiceRespon
         }
     }
 
-    pub fn on(&mut self, id: StreamId, event: StreamEvent<'_>) {
+    pub(super) fn on(&mut self, id: StreamId, event: StreamEvent<'_>) {
         match event {
             StreamEvent::Head(head) => {
                 let stage = StreamStage::Arriving { head, body: Vec::new(), is_whole: false };
@@ -123,17 +123,17 @@ impl<H: FnMut(&RequestHead, IncomingBody) -> F, F: Future<Output = ServiceRespon
         }
     }
 
-    pub fn wake_up(&mut self) {
+    pub(crate) fn wake_up(&mut self) {
         self.ready.take(&mut self.due);
     }
 
     /// Returns false if a stream can make progress. Otherwise the next one that can wakes `task`.
-    pub fn sleep(&self, task: &Waker) -> bool {
+    pub(super) fn sleep(&self, task: &Waker) -> bool {
         self.due.is_empty() && self.ready.sleep(task)
     }
 
     /// Works on the streams that are ready, until `end`, and fills the output.
-    pub fn run(&mut self, machine: &mut Connection, end: Instant) {
+    pub(super) fn run(&mut self, machine: &mut Connection, end: Instant) {
         loop {
             self.work_until(machine, end);
             let mut has_drained = false;
@@ -169,7 +169,7 @@ impl<H: FnMut(&RequestHead, IncomingBody) -> F, F: Future<Output = ServiceRespon
 
     /// Refuses the newest stream that has not begun, so that its client may send it again. Returns false if there is
     /// none.
-    pub fn refuse_newest(&mut self, machine: &mut Connection) -> bool {
+    pub(crate) fn refuse_newest(&mut self, machine: &mut Connection) -> bool {
         let has_not_begun =
             |id| matches!(self.streams.get(id), Some(StreamTask { stage: StreamStage::Arriving { .. }, .. }));
         let Some(id) = self.due.iter().rposition(has_not_begun).and_then(|at| self.due.remove(at)) else {
@@ -181,7 +181,7 @@ impl<H: FnMut(&RequestHead, IncomingBody) -> F, F: Future<Output = ServiceRespon
     }
 
     /// Ends the streams whose client has not read them for too long.
-    pub fn end_unread(&mut self, machine: &mut Connection, account: &Account) {
+    pub(crate) fn end_unread(&mut self, machine: &mut Connection, account: &Account) {
         // The news that the client has read something needs a round trip.
         let timeout = unread_timeout(account) + machine.round_trip();
         machine.abandon(timeout, &mut |id, event| self.on(id, event));

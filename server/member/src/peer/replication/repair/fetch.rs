@@ -61,7 +61,7 @@ pub(crate) struct StoreFetcher<'a> {
 }
 
 impl<'a> StoreFetcher<'a> {
-    pub fn new(
+    pub(crate) fn new(
         options: &'a MemberOptions,
         inbox: &'a StoreInbox,
         cluster_id: ClusterId,
@@ -72,12 +72,12 @@ impl<'a> StoreFetcher<'a> {
     }
 
     /// Returns why the last request to this peer has failed.
-    pub fn last_error(&self, peer: u64) -> Option<&FetchError> {
+    pub(crate) fn last_error(&self, peer: u64) -> Option<&FetchError> {
         self.failures.get(&peer).map(|failure| &failure.error)
     }
 
     /// Returns the verified store of `peer`, unless that fails or has failed a short time ago.
-    pub async fn fetch(&mut self, peer: &PeerAddress, wanted: LogIndex) -> Option<ReceivedStore> {
+    pub(crate) async fn fetch(&mut self, peer: &PeerAddress, wanted: LogIndex) -> Option<ReceivedStore> {
         let began = Instant::now();
         if self.failures.get(&peer.id).is_some_and(|failure| began < failure.retry_at) {
             return None;

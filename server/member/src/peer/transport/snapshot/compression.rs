@@ -48,7 +48,7 @@ pub(crate) struct CompressionTuner {
 }
 
 impl CompressionTuner {
-    pub fn new() -> CompressionTuner {
+    pub(crate) fn new() -> CompressionTuner {
         CompressionTuner {
             compresses: false,
             settle_bytes: SETTLE_BYTES,
@@ -59,12 +59,12 @@ impl CompressionTuner {
     }
 
     /// Returns whether the next piece should be compressed.
-    pub fn compresses(&self) -> bool {
+    pub(crate) fn compresses(&self) -> bool {
         self.compresses
     }
 
     /// Takes in a piece that was sent.
-    pub fn record(&mut self, piece: SpeedSample) {
+    pub(crate) fn record(&mut self, piece: SpeedSample) {
         if self.settle_bytes > 0 {
             self.settle_bytes = self.settle_bytes.saturating_sub(piece.bytes);
             return;
@@ -107,12 +107,12 @@ pub(crate) struct PieceEncoder {
 }
 
 impl PieceEncoder {
-    pub fn new() -> io::Result<PieceEncoder> {
+    pub(crate) fn new() -> io::Result<PieceEncoder> {
         Ok(PieceEncoder { compressor: Compressor::new(LEVEL)?, buffer: Vec::new() })
     }
 
     /// Returns the compressed piece, or the piece itself if that is no larger.
-    pub fn encode<'a>(&'a mut self, piece: &'a [u8]) -> io::Result<&'a [u8]> {
+    pub(crate) fn encode<'a>(&'a mut self, piece: &'a [u8]) -> io::Result<&'a [u8]> {
         self.buffer.clear();
         self.buffer.reserve(zstd::zstd_safe::compress_bound(piece.len()));
         let bytes = self.compressor.compress_to_buffer(piece, &mut self.buffer)?;
@@ -128,12 +128,12 @@ pub(super) struct PieceDecoder {
 }
 
 impl PieceDecoder {
-    pub fn new() -> io::Result<PieceDecoder> {
+    pub(super) fn new() -> io::Result<PieceDecoder> {
         Ok(PieceDecoder { decompressor: Decompressor::new()?, buffer: Vec::with_capacity(FRAME_BYTES_MAX) })
     }
 
     /// Returns the piece in a frame, whether it is compressed or not.
-    pub fn decode<'a>(&'a mut self, frame: &'a [u8]) -> io::Result<&'a [u8]> {
+    pub(super) fn decode<'a>(&'a mut self, frame: &'a [u8]) -> io::Result<&'a [u8]> {
         if !frame.starts_with(&ZSTD_MAGIC) {
             return Ok(frame);
         }

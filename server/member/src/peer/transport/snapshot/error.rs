@@ -55,7 +55,7 @@ pub(crate) enum TransferError {
 
 impl TransferError {
     /// Returns the cause if it is corruption of the store that is sent.
-    pub fn damage(&self) -> Option<&EngineError> {
+    pub(crate) fn damage(&self) -> Option<&EngineError> {
         match self {
             TransferError::Engine(error) if error.is_corrupt() => Some(error),
             _ => None,

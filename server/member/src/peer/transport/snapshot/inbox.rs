@@ -28,14 +28,14 @@ pub(crate) struct StoreInbox {
 
 impl StoreInbox {
     /// Admits a store from `peer`, and from no other, until the result is dropped.
-    pub fn expect(&self, peer: MemberId) -> mpsc::Receiver<ReceivedStore> {
+    pub(crate) fn expect(&self, peer: MemberId) -> mpsc::Receiver<ReceivedStore> {
         let (sender, stores) = mpsc::channel(1);
         *self.expected.lock() = Some((peer, sender));
         stores
     }
 
     /// Serves one connection of a transfer into `file`.
-    pub async fn receive(
+    pub(crate) async fn receive(
         &self,
         hello: &Hello,
         mut frames: FrameReader<IncomingBody>,

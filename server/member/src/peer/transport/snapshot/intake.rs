@@ -68,18 +68,18 @@ impl LinkActivity {
 }
 
 impl SnapshotSlot {
-    pub fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         self.incoming.try_lock().is_err()
     }
 
     /// Returns whether a transfer has got data since the last call, or waits only for this member's own disk or CPU.
-    pub fn poll_link_works(&self) -> bool {
+    pub(crate) fn poll_link_works(&self) -> bool {
         let has_delivered = self.link.has_delivered.swap(false, Relaxed);
         has_delivered || (!self.link.is_awaited.load(Relaxed) && self.is_busy())
     }
 
     /// Removes the file of a transfer that has broken off.
-    pub async fn discard(&self) {
+    pub(crate) async fn discard(&self) {
         let mut slot = self.incoming.clone().lock_owned().await;
         if let Some(IncomingSnapshot { receiver, .. }) = slot.take() {
             ReceivedStore { receiver, _slot: slot }.discard().await;
@@ -87,7 +87,7 @@ impl SnapshotSlot {
     }
 
     /// Continues the transfer in the slot if it has the same number. Otherwise begins a new one in its place.
-    pub async fn open(
+    pub(crate) async fn open(
         &self,
         transfer: u64,
         file: PathBuf,
@@ -127,12 +127,12 @@ pub(crate) struct ReceivedStore {
 
 impl ReceivedStore {
     /// Returns the last entry that the store has applied. Once the store is verified, this reads no page.
-    pub fn last_entry(&mut self) -> Result<EntryId, cairn_engine::Error> {
+    pub(crate) fn last_entry(&mut self) -> Result<EntryId, cairn_engine::Error> {
         Ok(self.receiver.verify(cairn_mvcc::SCHEMA, &mut |_| ())?.meta().into())
     }
 
     /// Removes its file.
-    pub async fn discard(self) {
+    pub(crate) async fn discard(self) {
         let removing = move || {
             let ReceivedStore { receiver, _slot } = self;
             receiver.abandon()
@@ -145,13 +145,13 @@ impl ReceivedStore {
 
 impl SnapshotIntake {
     /// Keeps the slot for the result of [`SnapshotIntake::fill`].
-    pub fn keep(self, receiver: SnapshotReceiver) -> ReceivedStore {
+    pub(crate) fn keep(self, receiver: SnapshotReceiver) -> ReceivedStore {
         ReceivedStore { receiver, _slot: self.slot }
     }
 
     /// Takes in pieces until the store is complete. If the connection breaks, the transfer stays in the slot for the
     /// next connection.
-    pub async fn fill(
+    pub(crate) async fn fill(
         &mut self,
         frames: &mut FrameReader<IncomingBody>,
     ) -> Result<SnapshotReceiver, TransferError> {

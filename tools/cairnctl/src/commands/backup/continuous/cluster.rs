@@ -26,7 +26,7 @@ use std::{
 use tokio::time::timeout;
 use tonic::{Code, Streaming};
 
-pub struct RemoteCluster {
+pub(crate) struct RemoteCluster {
     connector: RefCell<Connector>,
     /// On the machine of a member, it has the endpoints of today's members.
     members_dir: Option<PkiDir>,
@@ -38,7 +38,7 @@ pub struct RemoteCluster {
 }
 
 impl RemoteCluster {
-    pub fn new(
+    pub(super) fn new(
         connector: Connector,
         members_dir: Option<PkiDir>,
         authority_dir: Option<PkiDir>,

@@ -30,7 +30,7 @@ use std::{pin::pin, rc::Rc, time::Duration};
 use tokio::time::timeout;
 
 /// The flags that only a continuous backup has.
-pub const FLAGS: &[FlagSpec] = &[
+pub(super) const FLAGS: &[FlagSpec] = &[
     duration("base-every", "6h", "Continuous: interval between full base backups"),
     number("base-rate", "67108864", "Continuous: base backup read rate, in bytes per second").in_bytes(),
     duration("interval", "1s", "Continuous: interval between uploads of changes, at most 3s"),
@@ -50,7 +50,7 @@ const INTERVAL_MAX: Duration = Duration::from_secs(3);
 /// Kubernetes kills a process after 30 s, and the last line must come before.
 const STOP_TIMEOUT_MAX: Duration = Duration::from_secs(25);
 
-pub async fn run(call: &Invocation, address: &str) -> Outcome {
+pub(super) async fn run(call: &Invocation, address: &str) -> Outcome {
     let values = &call.values;
     let options = options_of(values)?;
     let output = Rc::new(BackupOutput { report: EventReporter::new(values)?, address: address.to_owned() });

@@ -20,12 +20,12 @@ use tokio::{sync::watch, time::sleep};
 
 const SHOW_EVERY: Duration = Duration::from_secs(1);
 
-pub struct BackupOutput {
+pub(crate) struct BackupOutput {
     pub report: EventReporter,
     pub address: String,
 }
 
-pub fn summary(progress: &BackupProgress) -> String {
+pub(super) fn summary(progress: &BackupProgress) -> String {
     match progress.point.revision {
         0 => "this run has no point that can be restored yet".to_owned(),
         _ => format!("saved up to {}", progress.point.describe()),
@@ -35,7 +35,7 @@ pub fn summary(progress: &BackupProgress) -> String {
 impl BackupOutput {
     /// Keeps the line on a terminal and the metrics file fresh. Ends only if the line cannot be written, or the file
     /// at the first attempt. Later the changes matter more, and the old time in the file raises the alert.
-    pub async fn show(
+    pub(super) async fn show(
         &self,
         progress: watch::Receiver<BackupProgress>,
         metrics_file: Option<String>,
@@ -59,7 +59,7 @@ impl BackupOutput {
         }
     }
 
-    pub fn print(&self, event: BackupEvent<'_>) -> Outcome {
+    pub(super) fn print(&self, event: BackupEvent<'_>) -> Outcome {
         let fields = Object::new();
         match event {
             BackupEvent::NewLine(line) => self.line(

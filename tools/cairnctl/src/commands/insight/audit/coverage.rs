@@ -31,7 +31,7 @@ pub(super) struct SearchCoverage {
 
 impl SearchCoverage {
     /// `search_ms` is the time of the search by this machine's clock.
-    pub fn new(
+    pub(super) fn new(
         logs: &[AuditResult],
         since_ms: Option<i64>,
         search_ms: &RangeInclusive<i64>,

@@ -38,7 +38,7 @@ struct FoundLine<'a> {
     line: AuditLine<'static>,
 }
 
-pub async fn run(call: Invocation) -> Outcome {
+pub(super) async fn run(call: Invocation) -> Outcome {
     let is_json = check_usage(&call, 1)?;
     let query = query(&call)?;
     let began_ms = Timestamp::now().as_millisecond();
