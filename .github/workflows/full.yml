@@ -52,7 +52,7 @@ jobs:
       - run: cargo clippy -- -D warnings
       # A release builds the daemon alone, without the features that other packages turn on.
       - run: cargo clippy --package=cairn -- -D warnings
-      - run: cargo clippy --features=cairn/next,cairn/failpoints -- -D warnings
+      - run: cargo clippy --bin=cairn --features=cairn/next,cairn/failpoints -- -D warnings
 
   full:
     needs: rows

@@ -182,7 +182,7 @@ mod there {
     }
 
     /// While a caller holds this, no term ends the process.
-    pub(crate) struct EndsWait(#[expect(dead_code, reason = "it is held")] MutexGuard<'static, ()>);
+    pub struct EndsWait(#[expect(dead_code, reason = "it is held")] MutexGuard<'static, ()>);
 
     pub fn ends_wait() -> EndsWait {
         EndsWait(ENDS.lock())

@@ -25,7 +25,7 @@ pub(crate) struct NextRequest {
 }
 
 impl NextRequest {
-    pub fn new(number: u64) -> NextRequest {
+    pub(crate) fn new(number: u64) -> NextRequest {
         NextRequest { major: SINCE.major, minor: SINCE.minor, number }
     }
 }

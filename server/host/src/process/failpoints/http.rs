@@ -35,7 +35,7 @@ type TextResponse = Response<Full<Bytes>>;
 /// # Errors
 /// If the address cannot be bound.
 #[allow(clippy::disallowed_methods, reason = "no member runs yet")]
-pub fn serve(address: &str) -> io::Result<()> {
+pub(super) fn serve(address: &str) -> io::Result<()> {
     let listener = std::net::TcpListener::bind(address)?;
     listener.set_nonblocking(true)?;
     let runtime = Builder::new_current_thread().enable_all().build()?;

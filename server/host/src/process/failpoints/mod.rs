@@ -34,7 +34,7 @@ mod there {
 
     /// Why terms are refused.
     #[derive(Debug, thiserror::Error)]
-    pub(crate) enum ConfigureError {
+    pub enum ConfigureError {
         #[error(transparent)]
         Missing(#[from] FailpointError),
         #[error("failpoint: could not parse terms: {0}")]

@@ -14,13 +14,13 @@ use std::time::Duration;
 /// What is wrong with a term.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct TermError(String);
+pub(super) struct TermError(String);
 
 /// Parses a chain of terms.
 ///
 /// # Errors
 /// Says what is wrong with the first bad term.
-pub fn read(text: &str) -> Result<Vec<FailTerm>, TermError> {
+pub(super) fn read(text: &str) -> Result<Vec<FailTerm>, TermError> {
     let mut chain = Vec::new();
     let mut rest = text;
     loop {

@@ -22,7 +22,6 @@ mod tests;
 pub use acceptor::Http2Acceptor;
 pub use adapter::adapt;
 pub use eviction::MisplacedStream;
-#[cfg(any(test, feature = "test-support"))]
 pub use flow::STREAM_BYTES;
 
 use super::{reply::ServiceResponse, slow_reader::CHECK_INTERVAL, upload::IncomingBody};
