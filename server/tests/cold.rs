@@ -294,7 +294,8 @@ struct Quiet;
 impl Observer for Quiet {}
 
 async fn start(dir: &Path) -> Member {
-    let mut config = MemberOptions { scrub_bytes_s: 0, ..MemberOptions::new(dir.to_path_buf(), 7) };
+    let mut config = MemberOptions::new(dir.to_path_buf(), 7);
+    config.flags.scrub_bytes_s = 0;
     // Compressed, all values would lie on a few pages, and the first read would load them.
     config.options.compress_values = false;
     Member::start(config, Arc::new(Quiet)).await.expect("it starts")

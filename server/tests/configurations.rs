@@ -4,8 +4,8 @@
 use cairn::config::{
     DaemonOptions,
     raw::{ConfigWarning, Invocation, RawConfig},
-    value::format_duration,
 };
+use cairn_common::syntax::format_duration;
 use cairn_member::AutoCompaction;
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 

@@ -620,5 +620,5 @@ fn sizes_and_days_mean_what_their_form_for_etcd_means() {
         assert!(remarks.len() == 1 && of_etcd.contains(&remarks[0].value), "{ours}: {remarks:?}");
     }
     // Go's numbers come first, although this one ends like a size.
-    assert_eq!(read("--quota-backend-bytes=0x1B").0.quota_bytes, 27);
+    assert_eq!(read("--quota-backend-bytes=0x1B").0.flags.quota_bytes, 27);
 }

@@ -9,7 +9,5 @@
 
 mod cold;
 mod configurations;
-mod disk;
 mod flags;
 mod member;
-mod scrub;

@@ -244,7 +244,7 @@ fn a_full_quota_raises_the_alarm_and_leaves_deletes_working() {
     let dir = tempfile::tempdir().expect("a directory");
     run(async {
         let mut config = config(dir.path());
-        config.quota_bytes = 256 << 10;
+        config.flags.quota_bytes = 256 << 10;
         let member = start(config.clone()).await;
         let big = "x".repeat(4096);
         fill(&member, &big).await;
@@ -283,7 +283,7 @@ fn a_compaction_makes_room_and_ends_the_alarm_without_a_defragmentation() {
     let dir = tempfile::tempdir().expect("a directory");
     run(async {
         let mut config = config(dir.path());
-        config.quota_bytes = 256 << 10;
+        config.flags.quota_bytes = 256 << 10;
         let member = start(config).await;
         let big = "x".repeat(4096);
         for round in 0..3 {
@@ -326,7 +326,7 @@ fn the_size_in_use_counts_the_history_that_is_kept_and_never_exceeds_the_size() 
     let dir = tempfile::tempdir().expect("a directory");
     run(async {
         let mut config = config(dir.path());
-        config.quota_bytes = 256 << 10;
+        config.flags.quota_bytes = 256 << 10;
         let member = start(config).await;
         let in_use = || {
             let status = member.status();
@@ -351,7 +351,7 @@ fn an_alarm_that_an_operator_is_to_end_stays_after_a_compaction() {
     let dir = tempfile::tempdir().expect("a directory");
     run(async {
         let mut config = config(dir.path());
-        (config.quota_bytes, config.quota_auto_disarm) = (256 << 10, false);
+        (config.flags.quota_bytes, config.flags.quota_auto_disarm) = (256 << 10, false);
         let member = start(config).await;
         let big = "x".repeat(4096);
         fill(&member, &big).await;
@@ -378,7 +378,7 @@ fn a_write_that_is_larger_than_what_is_left_does_not_stop_others() {
     let dir = tempfile::tempdir().expect("a directory");
     run(async {
         let mut config = config(dir.path());
-        config.quota_bytes = 256 << 10;
+        config.flags.quota_bytes = 256 << 10;
         let member = start(config).await;
         member.put(put("k", "x".repeat(300 << 10))).await.expect_err("it is larger than the quota");
         assert_eq!(member.status().alarms, []);

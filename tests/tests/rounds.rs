@@ -13,7 +13,7 @@
 
 mod clocks;
 mod mixed;
-pub mod porcupine;
+pub(crate) mod porcupine;
 
 use std::time::Duration;
 

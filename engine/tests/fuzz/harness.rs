@@ -158,7 +158,7 @@ fn run(target: &Target, inputs: u64, meter: &mut MemoryMeter) -> (u64, u64) {
 
 /// Runs every target, or only the one in `CAIRN_FUZZ`, and prints the results. `row` is the start of the row names in
 /// the scorecard, `count` the least number of targets.
-pub fn run_all(targets: &[Target], row: &str, count: usize) {
+pub(crate) fn run_all(targets: &[Target], row: &str, count: usize) {
     let full = std::env::var_os("CAIRN_FULL").is_some_and(|value| value == "1");
     let inputs = if full { INPUTS_FULL } else { INPUTS };
     let only = std::env::var("CAIRN_FUZZ").ok();

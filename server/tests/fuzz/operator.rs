@@ -7,20 +7,20 @@
 use cairn::config::{
     DaemonOptions, file,
     raw::{Invocation, RawConfig},
-    urls, value,
+    urls,
 };
 use cairn_engine::fuzz::Target;
 use std::time::Duration;
 
 /// Each line is an argument. Those after an empty line are environment variables.
-pub const FLAGS: Target =
+pub(crate) const FLAGS: Target =
     Target { name: "flags", run: flags, fix: |_| {}, samples: flag_samples, anchors: super::spread };
 
 /// Each line is a value of any kind.
-pub const URLS: Target =
+pub(crate) const URLS: Target =
     Target { name: "urls", run: values, fix: |_| {}, samples: value_samples, anchors: super::spread };
 
-pub const FILE: Target = Target {
+pub(crate) const FILE: Target = Target {
     name: "config-file",
     run: read_file,
     fix: |_| {},
@@ -79,22 +79,26 @@ fn values(input: &[u8]) -> bool {
             assert!(!url.host().is_empty() || line.contains(":///"), "{line}");
             good += 1;
         }
-        if let Some(ns) = value::parse_duration_ns(line) {
+        if let Some(ns) = cairn_common::syntax::parse_duration_ns(line) {
             if let Ok(positive) = u64::try_from(ns) {
-                let printed = value::format_duration(Duration::from_nanos(positive));
-                assert_eq!(value::parse_duration_ns(&printed), Some(ns), "{line} is {printed}");
+                let printed = cairn_common::syntax::format_duration(Duration::from_nanos(positive));
+                assert_eq!(
+                    cairn_common::syntax::parse_duration_ns(&printed),
+                    Some(ns),
+                    "{line} is {printed}"
+                );
             }
             good += 1;
         }
-        if let Some(number) = value::parse_int(line) {
-            assert_eq!(value::parse_int(&number.to_string()), Some(number), "{line}");
+        if let Some(number) = cairn_common::syntax::parse_int(line) {
+            assert_eq!(cairn_common::syntax::parse_int(&number.to_string()), Some(number), "{line}");
             let digits = line.trim_start_matches(['+', '-']);
-            assert_eq!(value::parse_uint(digits), Some(number.unsigned_abs()), "{line}");
+            assert_eq!(cairn_common::syntax::parse_uint(digits), Some(number.unsigned_abs()), "{line}");
             good += 1;
         }
-        let list = value::parse_list(line);
+        let list = cairn_common::syntax::parse_list(line);
         assert_eq!(list.is_empty(), line.split(',').all(|part| part.trim().is_empty()));
-        value::nearest(line, ["data-dir", "name", "listen-client-urls"].into_iter());
+        cairn_common::syntax::nearest(line, ["data-dir", "name", "listen-client-urls"].into_iter());
     }
     // All values of an unchanged sample, and most of a changed one.
     good > 5

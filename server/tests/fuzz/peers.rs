@@ -11,7 +11,7 @@ use futures_util::FutureExt as _;
 use http_body_util::Full;
 use prost::Message as _;
 
-pub const FRAMES: Target = Target { name: "peer-frames", run, fix, samples, anchors: super::spread };
+pub(crate) const FRAMES: Target = Target { name: "peer-frames", run, fix, samples, anchors: super::spread };
 
 const HELLO_BYTES_MAX: usize = 64 << 10;
 const BATCH_BYTES_MAX: usize = 1 << 20;

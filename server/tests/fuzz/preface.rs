@@ -27,7 +27,8 @@ use std::{
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 
-pub const CONNECTION: Target = Target { name: "http2-preface", run, fix: |_| {}, samples, anchors: starts };
+pub(crate) const CONNECTION: Target =
+    Target { name: "http2-preface", run, fix: |_| {}, samples, anchors: starts };
 
 const HEAD_BYTES: usize = 9;
 /// Longer than any time limit of a connection. The test's clock jumps ahead whenever all tasks wait.

@@ -10,7 +10,7 @@ use cairn_engine::fuzz::Target;
 use cairn_host::security::jwt::{JwtConfig, JwtProvider, SigningMethod};
 use std::sync::LazyLock;
 
-pub const JWT: Target = Target { name: "jwt", run, fix: |_| {}, samples, anchors: |_| vec![0, 30] };
+pub(crate) const JWT: Target = Target { name: "jwt", run, fix: |_| {}, samples, anchors: |_| vec![0, 30] };
 
 const SECRET: &[u8] = b"an HMAC key of a test, that is long enough";
 const NOW_S: u64 = 1_000;

@@ -15,17 +15,17 @@ use tempfile::TempDir;
 use super::{LIFE_S, read, until};
 
 const BUCKET: &str = "backups";
-pub const TARGET: &str = "s3://backups/cluster-a";
-pub const ACCESS_KEY: &str = "test-access";
-pub const SECRET_KEY: &str = "test-secret";
+pub(super) const TARGET: &str = "s3://backups/cluster-a";
+pub(super) const ACCESS_KEY: &str = "test-access";
+pub(super) const SECRET_KEY: &str = "test-secret";
 
 #[derive(Clone, Copy, Debug)]
-pub enum S3Program {
+pub(super) enum S3Program {
     SeaweedFs,
     Minio,
 }
 
-pub struct S3Server {
+pub(super) struct S3Server {
     program: S3Program,
     process: Option<ServerProcess>,
     dir: TempDir,
@@ -34,7 +34,7 @@ pub struct S3Server {
 }
 
 /// Returns the variables for a client of the server or proxy at this port.
-pub fn variables(port: u16) -> Vec<(String, String)> {
+pub(super) fn variables(port: u16) -> Vec<(String, String)> {
     let endpoint = format!("http://127.0.0.1:{port}");
     let all = [
         ("AWS_ENDPOINT_URL", endpoint.as_str()),
@@ -49,7 +49,7 @@ pub fn variables(port: u16) -> Vec<(String, String)> {
 }
 
 /// Returns a `curl` that signs its requests.
-pub fn curl() -> Command {
+pub(super) fn curl() -> Command {
     let mut curl = Command::new("curl");
     curl.args([
         "-sf",
@@ -67,11 +67,11 @@ pub fn curl() -> Command {
 
 impl S3Server {
     /// Starts SeaweedFS. Returns `None` after counting a skip.
-    pub async fn start() -> Option<S3Server> {
+    pub(super) async fn start() -> Option<S3Server> {
         S3Server::start_program(S3Program::SeaweedFs).await
     }
 
-    pub async fn start_program(program: S3Program) -> Option<S3Server> {
+    pub(super) async fn start_program(program: S3Program) -> Option<S3Server> {
         let [name, probe] = match program {
             S3Program::SeaweedFs => ["weed", "version"],
             S3Program::Minio => ["minio", "--version"],
@@ -103,12 +103,12 @@ impl S3Server {
         Some(server)
     }
 
-    pub fn kill(&mut self) {
+    pub(super) fn kill(&mut self) {
         self.process = None;
     }
 
     /// Starts the server, and waits until it has stored an object.
-    pub async fn restart(&mut self) {
+    pub(super) async fn restart(&mut self) {
         let log = self.dir.path().join("log");
         let mut command = match self.program {
             S3Program::SeaweedFs => self.weed_command(),
@@ -171,7 +171,7 @@ impl S3Server {
     }
 
     /// Returns whether the path of an object in [`TARGET`] begins with this text.
-    pub fn has_object(&self, start: &str) -> bool {
+    pub(super) fn has_object(&self, start: &str) -> bool {
         let prefix = format!("{}/{start}", TARGET.rsplit('/').next().expect("a prefix")).replace('/', "%2F");
         let url = format!("http://127.0.0.1:{}/{BUCKET}?list-type=2&prefix={prefix}", self.port);
         String::from_utf8_lossy(&curl().arg(url).output().expect("curl runs").stdout).contains("<Key>")

@@ -15,7 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 /// What the proxy does with a request.
 #[derive(Clone, Copy)]
-pub enum Treatment {
+pub(super) enum Treatment {
     Pass,
     /// Answers with this status, code and message.
     Refuse(u16, &'static str, &'static str),
@@ -24,7 +24,10 @@ pub enum Treatment {
 }
 
 /// Starts a proxy. `treat` gets the head of each request in lower case. Returns the port.
-pub async fn start(server_port: u16, treat: impl Fn(&str) -> Treatment + Send + Sync + 'static) -> u16 {
+pub(super) async fn start(
+    server_port: u16,
+    treat: impl Fn(&str) -> Treatment + Send + Sync + 'static,
+) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("the loopback has ports");
     let port = listener.local_addr().expect("it is bound").port();
     let treat = Arc::new(treat);

@@ -12,7 +12,7 @@ use cairn_tests::tools;
 use tempfile::TempDir;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Transport {
+pub(super) enum Transport {
     Tcp,
     Tls,
     Unix,
@@ -20,7 +20,7 @@ pub enum Transport {
     Members,
 }
 
-pub struct Listening {
+pub(super) struct Listening {
     /// The URLs of the transport, with commas between them.
     pub urls: String,
     /// The file of the authority that has signed the daemon's certificate. It exists only for TLS.
@@ -30,7 +30,7 @@ pub struct Listening {
 }
 
 impl Listening {
-    pub async fn start(transport: Transport, program: Program) -> Listening {
+    pub(super) async fn start(transport: Transport, program: Program) -> Listening {
         let dir = tempfile::tempdir().expect("a directory");
         let file = |name| dir.path().join(name).display().to_string();
         let mut server = Server::idle(program);

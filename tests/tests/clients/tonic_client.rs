@@ -27,7 +27,7 @@ const TTL: i64 = 600;
 
 type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
-pub async fn run(daemon: &Listening) -> Outcome {
+pub(super) async fn run(daemon: &Listening) -> Outcome {
     let channel = connect(daemon).await?;
     for i in 0..KEYS {
         put(&channel, i).await?;

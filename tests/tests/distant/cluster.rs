@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Duration, Instant, interval, sleep, timeout};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
-pub const VOTERS: usize = 3;
+pub(super) const VOTERS: usize = 3;
 /// etcd's default. Nearer members keep it.
 const HEARTBEAT_MIN: Duration = Duration::from_millis(100);
 /// The longest test takes an hour.
@@ -29,7 +29,7 @@ const LEASE_TTL_S: u64 = 10;
 /// Clients renew a lease three times in its TTL, so this many renewals outlast it.
 const RENEWALS: usize = 5;
 
-pub struct DistantCluster {
+pub(super) struct DistantCluster {
     pub net: Net,
     /// The voters, and then the learner if there is one.
     pub members: Vec<Server>,
@@ -40,7 +40,7 @@ pub struct DistantCluster {
 }
 
 impl DistantCluster {
-    pub async fn found(program: Program, round_trip: Duration) -> DistantCluster {
+    pub(super) async fn found(program: Program, round_trip: Duration) -> DistantCluster {
         let heartbeat = round_trip.max(HEARTBEAT_MIN);
         let program = program
             .arg(format!("--heartbeat-interval={}", heartbeat.as_millis()))
@@ -80,13 +80,13 @@ impl DistantCluster {
     }
 
     /// Returns the numbers of the leader and of a follower.
-    pub async fn roles(&self) -> (usize, usize) {
+    pub(super) async fn roles(&self) -> (usize, usize) {
         let leader = leader(&self.members[..VOTERS]).await;
         (leader, (leader + 1) % VOTERS)
     }
 
     /// Adds a learner. Returns its id, and the time from its start until it serves the newest write.
-    pub async fn add_learner(&mut self) -> (u64, Duration) {
+    pub(super) async fn add_learner(&mut self) -> (u64, Duration) {
         let client = self.members[self.roles().await.0].client().await;
         let add = MemberAddRequest { peer_urls: vec![self.prepare_member()], is_learner: true };
         let added = accepted(async || client.cluster.clone().member_add(add.clone()).await).await;
@@ -109,7 +109,7 @@ impl DistantCluster {
         (id, began.elapsed())
     }
 
-    pub async fn remove_learner(&mut self, id: u64) {
+    pub(super) async fn remove_learner(&mut self, id: u64) {
         let client = self.members[self.roles().await.0].client().await;
         accepted(async || client.cluster.clone().member_remove(MemberRemoveRequest { id }).await).await;
         self.members.truncate(VOTERS);
@@ -118,7 +118,7 @@ impl DistantCluster {
 }
 
 /// Waits until the member of `client` has applied a put of `key`.
-pub async fn wait_for_key(client: &Client, key: &str) {
+pub(super) async fn wait_for_key(client: &Client, key: &str) {
     let get = RangeRequest { serializable: true, count_only: true, ..request::get(key) };
     let arrival = async {
         while accepted(async || client.kv.clone().range(get.clone()).await).await.into_inner().count == 0 {
@@ -132,7 +132,7 @@ pub async fn wait_for_key(client: &Client, key: &str) {
 ///
 /// # Panics
 /// If one of them ends.
-pub async fn hold_leases(client: &Client, count: usize) {
+pub(super) async fn hold_leases(client: &Client, count: usize) {
     let grant = async |_| {
         let grant = LeaseGrantRequest { ttl: LEASE_TTL_S as i64, id: 0 };
         client.lease.clone().lease_grant(grant).await.expect("a lease").into_inner().id

@@ -29,11 +29,11 @@ const SAMPLED_MS: u64 = 3_000;
 const SAMPLES_MIN: u64 = 7;
 const SAMPLES_MAX: u64 = 201;
 
-pub const CAIRN: usize = 0;
-pub const ETCD: usize = 1;
+pub(super) const CAIRN: usize = 0;
+pub(super) const ETCD: usize = 1;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Role {
+pub(super) enum Role {
     Leader,
     Follower,
     /// etcd's learner refuses these requests, so its follower stands in.
@@ -41,7 +41,7 @@ pub enum Role {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Figure {
+pub(super) enum Figure {
     Put(Role),
     Get(Role),
     /// From the start of a put through the leader to its event at a follower.
@@ -51,7 +51,7 @@ pub enum Figure {
 }
 
 impl Figure {
-    pub fn name(self) -> String {
+    pub(super) fn name(self) -> String {
         match self {
             Figure::Put(role) => format!("put-{role:?}").to_lowercase(),
             Figure::Get(role) => format!("get-{role:?}").to_lowercase(),
@@ -62,7 +62,7 @@ impl Figure {
 
 /// The samples of Cairn and of etcd at one distance.
 #[derive(Default)]
-pub struct Samples(pub BTreeMap<Figure, [Vec<Duration>; 2]>);
+pub(super) struct Samples(pub BTreeMap<Figure, [Vec<Duration>; 2]>);
 
 impl Samples {
     fn add(&mut self, figure: Figure, program: usize, time: Duration) {
@@ -70,14 +70,14 @@ impl Samples {
     }
 }
 
-pub fn median(times: &[Duration]) -> Duration {
+pub(super) fn median(times: &[Duration]) -> Duration {
     let mut times = times.to_vec();
     times.sort_unstable();
     times[times.len() / 2]
 }
 
 /// Returns the responses of a watch that is already created.
-pub async fn watch(client: &Client, key: &str) -> Streaming<WatchResponse> {
+pub(super) async fn watch(client: &Client, key: &str) -> Streaming<WatchResponse> {
     let requests = tokio_stream::iter([request::watch(key, "")]).chain(tokio_stream::pending());
     let mut responses = client.watch.clone().watch(requests).await.expect("a stream").into_inner();
     assert!(responses.message().await.expect("a response").expect("the first one").created);
@@ -91,7 +91,7 @@ async fn timed<T>(call: impl Future<Output = Result<T, tonic::Status>>) -> Durat
 }
 
 /// Returns a client for each role.
-pub async fn connect(cluster: &DistantCluster, program: usize) -> [(Role, Client); 3] {
+pub(super) async fn connect(cluster: &DistantCluster, program: usize) -> [(Role, Client); 3] {
     let (leader, follower) = cluster.roles().await;
     let learner = if program == CAIRN { VOTERS } else { follower };
     [
@@ -102,7 +102,7 @@ pub async fn connect(cluster: &DistantCluster, program: usize) -> [(Role, Client
 }
 
 /// `events` are those of the key `watched` at the follower.
-pub async fn sample_latencies(
+pub(super) async fn sample_latencies(
     clients: &[(Role, Client); 3],
     events: &mut Streaming<WatchResponse>,
     program: usize,

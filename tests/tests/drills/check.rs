@@ -37,7 +37,7 @@ impl From<Status> for CheckError {
 
 /// What a member must have.
 #[derive(Clone, Copy)]
-pub struct Expectation<'a> {
+pub(crate) struct Expectation<'a> {
     pub record: &'a Record,
     /// The member must have this many operations of the record, and may have later ones.
     pub required: usize,
@@ -48,7 +48,7 @@ pub struct Expectation<'a> {
 }
 
 /// Returns the state of the record that the member has, with its number of operations, or else the first difference.
-pub async fn check(member: &Server, expectation: Expectation<'_>) -> Result<(usize, State), String> {
+pub(crate) async fn check(member: &Server, expectation: Expectation<'_>) -> Result<(usize, State), String> {
     let start = Instant::now();
     let mut session = Session::new([member]);
     let recorded = expectation.record.state.passwords.get("root").map(String::as_str);

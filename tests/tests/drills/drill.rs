@@ -28,11 +28,11 @@ const MEMBER_FLAGS: [&str; 2] = ["--bcrypt-cost=4", "--quota-backend-bytes=80000
 const SPARE_DISK_MIB: usize = 1_024;
 /// More entries than a member keeps for its followers, and than etcd's `--snapshot-count`.
 const BURST_ENTRIES: i64 = 110_000;
-pub const LONG_TIMEOUTS: &str = "--dial-timeout=10s --command-timeout=300s";
+pub(super) const LONG_TIMEOUTS: &str = "--dial-timeout=10s --command-timeout=300s";
 const WRITER_PAUSE: Duration = Duration::from_millis(15);
 const SLOW_WRITER_PAUSE: Duration = Duration::from_secs(2);
 
-pub struct Drill {
+pub(super) struct Drill {
     pub plan: Plan,
     pub rng: ChaCha8Rng,
     pub dir: TempDir,
@@ -48,13 +48,13 @@ pub struct Drill {
 
 /// What a restore has changed on purpose.
 #[derive(Clone, Copy, Default)]
-pub struct Changes<'a> {
+pub(super) struct Changes<'a> {
     pub bump: i64,
     pub root_password: Option<&'a str>,
 }
 
 impl Drill {
-    pub fn new(plan: Plan, etcd: Etcd) -> Drill {
+    pub(super) fn new(plan: Plan, etcd: Etcd) -> Drill {
         let mut rng = ChaCha8Rng::seed_from_u64(!plan.seed);
         let disk_mib = 3 * (plan.size.footprint_bytes() >> 20) + SPARE_DISK_MIB;
         Drill {
@@ -71,23 +71,23 @@ impl Drill {
         }
     }
 
-    pub fn log(&mut self, text: impl AsRef<str>) {
+    pub(super) fn log(&mut self, text: impl AsRef<str>) {
         self.transcript.push(format!("{:7.2} {}", self.start.elapsed().as_secs_f64(), text.as_ref()));
     }
 
-    pub fn transcript(&self) -> String {
+    pub(super) fn transcript(&self) -> String {
         format!("{:?}\n{}", self.plan, self.transcript.join("\n"))
     }
 
-    pub fn path(&self, name: &str) -> PathBuf {
+    pub(super) fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    pub fn cairn_program(&self) -> Program {
+    pub(super) fn cairn_program(&self) -> Program {
         program(tools::cairn())
     }
 
-    pub fn etcd_program(&self) -> Program {
+    pub(super) fn etcd_program(&self) -> Program {
         match self.plan.etcd_3_7 {
             true => program(tools::etcd_3_7().expect("etcd 3.7 is built")),
             false => program(self.etcd.etcd.clone()),
@@ -96,22 +96,22 @@ impl Drill {
 
     /// Returns whether a kill can cost this member an answered write. etcd 3.5.0 to 3.5.2 can commit the index of an
     /// entry before its changes, and skip that entry after a crash (etcd's issue 13766).
-    pub fn can_lose_a_write(&self, member: &Server) -> bool {
+    pub(super) fn can_lose_a_write(&self, member: &Server) -> bool {
         member.program().path == self.etcd.etcd
     }
 
-    pub fn is_etcd(&self, member: &Server) -> bool {
+    pub(super) fn is_etcd(&self, member: &Server) -> bool {
         let is_etcd_3_7 = self.plan.etcd_3_7 && Some(&member.program().path) == tools::etcd_3_7().as_ref();
         is_etcd_3_7 || member.program().path == self.etcd.etcd
     }
 
     /// Returns the URLs at which a tool reaches these members.
-    pub fn urls<'a>(&self, members: impl IntoIterator<Item = &'a Server>) -> String {
+    pub(super) fn urls<'a>(&self, members: impl IntoIterator<Item = &'a Server>) -> String {
         members.into_iter().map(|member| self.world.url(member)).collect::<Vec<_>>().join(",")
     }
 
     /// Returns the flags with which `cairnctl` reaches these members as root. Its default timeouts must suit any link.
-    pub fn access<'a>(&self, members: impl IntoIterator<Item = &'a Server>) -> String {
+    pub(super) fn access<'a>(&self, members: impl IntoIterator<Item = &'a Server>) -> String {
         match self.plan.surroundings.network {
             Some(_) => format!("--endpoints={} --user=root:{ROOT_PASSWORD}", self.urls(members)),
             None => self.access_with_timeouts(members),
@@ -119,19 +119,19 @@ impl Drill {
     }
 
     /// Like [`Drill::access`], with timeouts that suit `etcdctl` too.
-    pub fn access_with_timeouts<'a>(&self, members: impl IntoIterator<Item = &'a Server>) -> String {
+    pub(super) fn access_with_timeouts<'a>(&self, members: impl IntoIterator<Item = &'a Server>) -> String {
         format!("--endpoints={} --user=root:{ROOT_PASSWORD} {LONG_TIMEOUTS}", self.urls(members))
     }
 
     /// Returns a member on a new machine. It has no directory, and does not run.
-    pub fn new_member(&mut self, program: &Program) -> Server {
+    pub(super) fn new_member(&mut self, program: &Program) -> Server {
         let mut member = Server::idle(program.clone());
         self.world.place(&mut member);
         member
     }
 
     /// Returns the members of a new cluster, named `m0` and so on. None has a directory, and none runs.
-    pub fn new_members(&mut self, program: &Program) -> Vec<Server> {
+    pub(super) fn new_members(&mut self, program: &Program) -> Vec<Server> {
         let mut members: Vec<Server> = (0..self.plan.members).map(|_| self.new_member(program)).collect();
         let cluster = initial_cluster(&members);
         for (index, member) in members.iter_mut().enumerate() {
@@ -141,7 +141,7 @@ impl Drill {
     }
 
     /// Starts a new cluster, and writes the history of the plan to it.
-    pub async fn cluster_with_history(&mut self, program: &Program) -> Vec<Server> {
+    pub(super) async fn cluster_with_history(&mut self, program: &Program) -> Vec<Server> {
         let mut members = self.new_members(program);
         start(&mut members).await;
         self.write_history(&mut members).await;
@@ -149,7 +149,7 @@ impl Drill {
     }
 
     /// Writes rounds of small and large operations, with a restart of some member after some rounds.
-    pub async fn write_history(&mut self, members: &mut [Server]) {
+    pub(super) async fn write_history(&mut self, members: &mut [Server]) {
         const ROUNDS: usize = 3;
         let mut session = Session::new(&*members);
         let workload = self.workload.clone();
@@ -181,14 +181,17 @@ impl Drill {
     }
 
     /// Lets the surroundings reset connections, cut a link or step a clock.
-    pub fn disturb(&mut self) {
+    pub(super) fn disturb(&mut self) {
         if let Some(line) = self.world.disturb() {
             self.log(line);
         }
     }
 
     /// Starts the client that writes beside the procedure. An empty store stays empty, unless that is the trouble.
-    pub fn start_writer<'a>(&mut self, members: impl IntoIterator<Item = &'a Server>) -> Option<Writer> {
+    pub(super) fn start_writer<'a>(
+        &mut self,
+        members: impl IntoIterator<Item = &'a Server>,
+    ) -> Option<Writer> {
         let is_slow = self.plan.trouble == Trouble::SlowWriter;
         self.trouble_reached |= is_slow;
         let pause = if is_slow { SLOW_WRITER_PAUSE } else { WRITER_PAUSE };
@@ -197,7 +200,7 @@ impl Drill {
     }
 
     /// Starts the members on the directories that a tool has made. The trouble may strike during the start.
-    pub async fn start_restored(&mut self, members: &mut [Server]) {
+    pub(super) async fn start_restored(&mut self, members: &mut [Server]) {
         const START_MS: u64 = 100;
         members.iter_mut().for_each(Server::begin);
         if matches!(self.plan.trouble, Trouble::Member(_) | Trouble::Power(_)) {
@@ -213,7 +216,7 @@ impl Drill {
     }
 
     /// Leaves the member `stale` behind: it is frozen while the others take writes.
-    pub async fn leave_behind(&mut self, members: &[Server], stale: usize) {
+    pub(super) async fn leave_behind(&mut self, members: &[Server], stale: usize) {
         self.world.remove_distance();
         self.freeze(&members[stale]);
         let others =
@@ -227,7 +230,7 @@ impl Drill {
     }
 
     /// Ends all members at once, as a power cut or an operator would.
-    pub async fn stop_all(&mut self, members: &mut [Server]) {
+    pub(super) async fn stop_all(&mut self, members: &mut [Server]) {
         if self.plan.trouble == Trouble::Power(Outage::All) {
             self.lose_power(members.iter_mut());
         }
@@ -242,12 +245,17 @@ impl Drill {
     }
 
     /// Checks that the members have everything that was acknowledged, and that they take writes.
-    pub async fn verify(&mut self, members: &[Server]) {
+    pub(super) async fn verify(&mut self, members: &[Server]) {
         self.verify_restored(members, self.workload.count(), Changes::default()).await;
     }
 
     /// Checks that the members have the first `required` operations, and that they take writes.
-    pub async fn verify_restored(&mut self, members: &[Server], required: usize, changes: Changes<'_>) {
+    pub(super) async fn verify_restored(
+        &mut self,
+        members: &[Server],
+        required: usize,
+        changes: Changes<'_>,
+    ) {
         self.compare(members, required, changes).await;
         let mut session = Session::new(members);
         session.root_password = changes.root_password.unwrap_or(ROOT_PASSWORD).to_owned();
@@ -255,7 +263,7 @@ impl Drill {
     }
 
     /// Compares each member with the record, which then continues from the state that they have.
-    pub async fn compare(&mut self, members: &[Server], mut required: usize, changes: Changes<'_>) {
+    pub(super) async fn compare(&mut self, members: &[Server], mut required: usize, changes: Changes<'_>) {
         let mut record = self.workload.record.take();
         self.world.remove_distance();
         for member in members {
@@ -292,11 +300,11 @@ impl Drop for Drill {
     }
 }
 
-pub fn program(path: PathBuf) -> Program {
+pub(super) fn program(path: PathBuf) -> Program {
     Program { path, args: MEMBER_FLAGS.map(str::to_owned).into(), env: Vec::new(), secure: false }
 }
 
-pub async fn start(members: &mut [Server]) {
+pub(super) async fn start(members: &mut [Server]) {
     members.iter_mut().for_each(Server::begin);
     for member in members {
         member.begun().await;
@@ -304,33 +312,33 @@ pub async fn start(members: &mut [Server]) {
 }
 
 /// Ends a writer, if there is one, after its next acknowledgement.
-pub async fn finish(writer: Option<Writer>) {
+pub(super) async fn finish(writer: Option<Writer>) {
     if let Some(writer) = writer {
         writer.finish().await;
     }
 }
 
 /// Ends a writer, if there is one, at once.
-pub async fn abort(writer: Option<Writer>) {
+pub(super) async fn abort(writer: Option<Writer>) {
     if let Some(writer) = writer {
         writer.abort().await;
     }
 }
 
-pub fn initial_cluster(members: &[Server]) -> String {
+pub(super) fn initial_cluster(members: &[Server]) -> String {
     let named: Vec<String> =
         members.iter().enumerate().map(|(index, member)| format!("m{index}={}", member.peer_url())).collect();
     format!("--initial-cluster={}", named.join(","))
 }
 
 /// Returns the flags that make the directory of the member `index` of a new cluster.
-pub fn restore_flags(members: &[Server], index: usize) -> String {
+pub(super) fn restore_flags(members: &[Server], index: usize) -> String {
     let dir = members[index].data_dir();
     let peer = members[index].peer_url();
     let cluster = initial_cluster(members);
     format!("--data-dir={} --name=m{index} {cluster} --initial-advertise-peer-urls={peer}", dir.display())
 }
 
-pub fn data_dirs<'a>(members: impl IntoIterator<Item = &'a Server>) -> String {
+pub(super) fn data_dirs<'a>(members: impl IntoIterator<Item = &'a Server>) -> String {
     members.into_iter().map(|member| member.data_dir().display().to_string()).collect::<Vec<_>>().join(" ")
 }

@@ -6,21 +6,21 @@
 //!           2. with any other status a tool says which command continues.
 //! Never     stops at the first seed that fails.
 
-pub mod check;
+pub(crate) mod check;
 mod distance;
 mod drill;
 mod links;
 mod operator;
 mod plan;
 mod procedures;
-pub mod record;
-pub mod session;
-pub mod surroundings;
+pub(crate) mod record;
+pub(crate) mod session;
+pub(crate) mod surroundings;
 mod takeover;
 mod takeover_load;
 mod tool;
-pub mod workload;
-pub mod world;
+pub(crate) mod workload;
+pub(crate) mod world;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
@@ -152,7 +152,7 @@ fn play_in_thread(plan: Plan, etcd: &Etcd) -> Option<bool> {
     result
 }
 
-pub fn block_on(drill: impl Future<Output = ()>) {
+pub(crate) fn block_on(drill: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     tokio::task::LocalSet::new().block_on(&runtime, Box::pin(drill));
 }

@@ -37,7 +37,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const ADVISED_FLAG: &str = "--old-is-gone";
 
 /// One command of a procedure.
-pub struct Step<'a> {
+pub(super) struct Step<'a> {
     program: PathBuf,
     line: String,
     input: &'a str,
@@ -59,16 +59,16 @@ enum StepResult<'a> {
 }
 
 impl<'a> Step<'a> {
-    pub fn cairnctl(line: impl Into<String>) -> Step<'a> {
+    pub(super) fn cairnctl(line: impl Into<String>) -> Step<'a> {
         Step { gives_advice: true, ..Step::plain(tools::cairnctl(), line) }
     }
 
-    pub fn engine(line: impl Into<String>) -> Step<'a> {
+    pub(super) fn engine(line: impl Into<String>) -> Step<'a> {
         Step { gives_advice: true, ..Step::plain(tools::engine(), line) }
     }
 
     /// Returns a step that the operator repeats until it succeeds. No signal interrupts it.
-    pub fn plain(program: PathBuf, line: impl Into<String>) -> Step<'a> {
+    pub(super) fn plain(program: PathBuf, line: impl Into<String>) -> Step<'a> {
         let line = line.into();
         Step {
             program,
@@ -83,28 +83,28 @@ impl<'a> Step<'a> {
         }
     }
 
-    pub fn input(self, input: &'a str) -> Step<'a> {
+    pub(super) fn input(self, input: &'a str) -> Step<'a> {
         Step { input, ..self }
     }
 
-    pub fn progress_lines(self, progress_lines: usize) -> Step<'a> {
+    pub(super) fn progress_lines(self, progress_lines: usize) -> Step<'a> {
         Step { progress_lines, ..self }
     }
 
-    pub fn done_if(self, error: &'a str) -> Step<'a> {
+    pub(super) fn done_if(self, error: &'a str) -> Step<'a> {
         Step { done_if: Some(error), ..self }
     }
 
-    pub fn makes_file(self, path: PathBuf) -> Step<'a> {
+    pub(super) fn makes_file(self, path: PathBuf) -> Step<'a> {
         Step { result: Some(StepResult::File(path)), ..self }
     }
 
-    pub fn makes_member(self, member: &'a mut Server) -> Step<'a> {
+    pub(super) fn makes_member(self, member: &'a mut Server) -> Step<'a> {
         Step { result: Some(StepResult::Member(member)), ..self }
     }
 
     /// Calls `on_output` again and again with all that the tool has printed.
-    pub fn on_output(self, on_output: &'a mut dyn FnMut(&str)) -> Step<'a> {
+    pub(super) fn on_output(self, on_output: &'a mut dyn FnMut(&str)) -> Step<'a> {
         Step { on_output: Some(on_output), ..self }
     }
 
@@ -121,7 +121,7 @@ impl<'a> Step<'a> {
     }
 }
 
-pub struct Output {
+pub(super) struct Output {
     pub status: ExitStatus,
     pub stdout: String,
     pub stderr: String,
@@ -143,7 +143,7 @@ impl Moment {
 
 impl Drill {
     /// Runs a step until it has succeeded, and returns what it printed. The trouble may strike one of `members`.
-    pub async fn run(&mut self, mut step: Step<'_>, members: &mut [Server]) -> String {
+    pub(super) async fn run(&mut self, mut step: Step<'_>, members: &mut [Server]) -> String {
         let mut stdout = String::new();
         let mut failing_since = None;
         loop {
@@ -173,7 +173,7 @@ impl Drill {
     }
 
     /// Runs a step once, whatever its status is.
-    pub async fn run_once(&mut self, step: &mut Step<'_>, members: &mut [Server]) -> Output {
+    pub(super) async fn run_once(&mut self, step: &mut Step<'_>, members: &mut [Server]) -> Output {
         let name = step.program.file_name().expect("a program").display().to_string();
         self.log(format!("$ {name} {}", step.line));
         let had_result = step.has_result();
@@ -287,7 +287,7 @@ impl Drill {
     }
 
     /// Lets the trouble strike a member, if it is one of members. Returns the member if it stays frozen.
-    pub async fn strike_member(&mut self, members: &mut [Server]) -> Option<usize> {
+    pub(super) async fn strike_member(&mut self, members: &mut [Server]) -> Option<usize> {
         let victim = self.rng.random_range(0..members.len());
         match self.plan.trouble {
             Trouble::Member(interrupt) => {
@@ -333,14 +333,14 @@ impl Drill {
         others.choose(&mut self.rng).map_or((victim, Interrupt::Term), |other| (*other, Interrupt::Kill))
     }
 
-    pub fn freeze(&mut self, member: &Server) {
+    pub(super) fn freeze(&mut self, member: &Server) {
         self.log(format!("SIGSTOP of {}", member.url()));
         self.trouble_reached |= self.plan.trouble == Trouble::Frozen;
         member.signal(Signal::STOP);
     }
 
     /// Ends those of `members` that are Cairn by a loss of power, all at once. The drills do not test etcd's syncs.
-    pub fn lose_power<'a>(&mut self, members: impl IntoIterator<Item = &'a mut Server>) {
+    pub(super) fn lose_power<'a>(&mut self, members: impl IntoIterator<Item = &'a mut Server>) {
         let mut victims: Vec<&mut Server> =
             members.into_iter().filter(|member| !self.is_etcd(member)).collect();
         for victim in &victims {
@@ -351,7 +351,7 @@ impl Drill {
     }
 
     /// Ends a member by a signal.
-    pub async fn interrupt(&mut self, member: &mut Server, interrupt: Interrupt) {
+    pub(super) async fn interrupt(&mut self, member: &mut Server, interrupt: Interrupt) {
         self.log(format!("{interrupt:?} of {}", member.url()));
         self.trouble_reached |= self.plan.trouble == Trouble::Member(interrupt);
         if interrupt == Interrupt::Kill {
@@ -363,7 +363,7 @@ impl Drill {
     }
 
     /// Stops a member as the procedure demands, by the signal of the trouble if it has one.
-    pub async fn stop(&mut self, member: &mut Server) {
+    pub(super) async fn stop(&mut self, member: &mut Server) {
         if matches!(self.plan.trouble, Trouble::Power(_)) && !self.is_etcd(member) {
             return self.lose_power([member]);
         }

@@ -14,12 +14,12 @@ use rustix::process::Signal;
 use crate::drills::surroundings::{ClockError, Surroundings};
 
 /// A member that is left behind misses this much. It does not fit into the buffers of its sockets.
-pub const MISSED_BYTES: usize = 20_000_000;
+pub(super) const MISSED_BYTES: usize = 20_000_000;
 /// The small writes of a history, and a last large one.
 const MIXED_BYTES: usize = 2_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Procedure {
+pub(super) enum Procedure {
     Backup,
     FileBackup,
     Recover,
@@ -36,7 +36,7 @@ pub enum Procedure {
 }
 
 impl Procedure {
-    pub const ALL: [Procedure; 13] = [
+    pub(super) const ALL: [Procedure; 13] = [
         Procedure::Backup,
         Procedure::FileBackup,
         Procedure::Recover,
@@ -53,7 +53,7 @@ impl Procedure {
     ];
 
     /// Returns whether the procedure has a step that this trouble can befall.
-    pub fn allows(self, trouble: Trouble) -> bool {
+    pub(super) fn allows(self, trouble: Trouble) -> bool {
         use Procedure::*;
         match trouble {
             // These consist of single requests, and of changes to files and programs.
@@ -95,13 +95,13 @@ impl From<Interrupt> for Signal {
 
 /// Which machines lose their power.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Outage {
+pub(super) enum Outage {
     One,
     All,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Trouble {
+pub(super) enum Trouble {
     None,
     Tool(Interrupt),
     Member(Interrupt),
@@ -117,7 +117,7 @@ pub enum Trouble {
 
 impl Trouble {
     /// All troubles, each with the heading of its column.
-    pub const ALL: [(Trouble, &str); 13] = [
+    pub(super) const ALL: [(Trouble, &str); 13] = [
         (Trouble::None, "none"),
         (Trouble::Tool(Interrupt::Int), "tINT"),
         (Trouble::Tool(Interrupt::Term), "tTERM"),
@@ -135,7 +135,7 @@ impl Trouble {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Size {
+pub(super) enum Size {
     Empty,
     Small,
     Medium,
@@ -150,7 +150,7 @@ pub enum Size {
 
 impl Size {
     /// Returns the bytes of the large writes.
-    pub fn bulk_bytes(self) -> usize {
+    pub(super) fn bulk_bytes(self) -> usize {
         let megabytes = match self {
             Size::Empty | Size::Small | Size::ManyEntries => 0,
             Size::Medium => 12,
@@ -162,13 +162,13 @@ impl Size {
     }
 
     /// Returns a size that a store with this history stays below.
-    pub fn footprint_bytes(self) -> usize {
+    pub(super) fn footprint_bytes(self) -> usize {
         self.bulk_bytes() * 3 / 2 + if self == Size::ManyEntries { 20_000_000 } else { 0 }
     }
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Plan {
+pub(super) struct Plan {
     pub seed: u64,
     pub procedure: Procedure,
     pub trouble: Trouble,
@@ -181,7 +181,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    pub fn from_seed(seed: u64) -> Plan {
+    pub(super) fn from_seed(seed: u64) -> Plan {
         use Size::*;
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let round = seed as usize / Procedure::ALL.len();
@@ -213,7 +213,7 @@ impl Plan {
     }
 
     /// Returns whether the plan needs a program that takes minutes to build.
-    pub fn needs_build(&self) -> bool {
+    pub(super) fn needs_build(&self) -> bool {
         self.etcd_3_7 || self.procedure == Procedure::Upgrade
     }
 }

@@ -11,18 +11,18 @@ use bytes::Bytes;
 use cairn_proto::mvccpb::{Event, KeyValue, event::EventType};
 
 /// Each write also puts this key, and only succeeds at the expected version. So a repeated write counts once.
-pub const SEQUENCE_KEY: &str = "sequence";
-pub const ROOT_PASSWORD: &str = "secret";
+pub(crate) const SEQUENCE_KEY: &str = "sequence";
+pub(crate) const ROOT_PASSWORD: &str = "secret";
 
 #[derive(Clone, Debug)]
-pub struct Put {
+pub(crate) struct Put {
     pub key: Bytes,
     pub value: Bytes,
     pub lease: i64,
 }
 
 #[derive(Clone, Debug)]
-pub enum Operation {
+pub(crate) enum Operation {
     /// One transaction that deletes a prefix, puts keys outside it, and puts [`SEQUENCE_KEY`].
     Write {
         delete_prefix: Option<Bytes>,
@@ -66,7 +66,7 @@ pub enum Operation {
 
 /// The part of a state that changes without a revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Catalog {
+pub(crate) struct Catalog {
     /// The granted TTL and the keys of each lease.
     pub leases: BTreeMap<i64, (i64, BTreeSet<Bytes>)>,
     /// The prefixes that each role may read.
@@ -77,7 +77,7 @@ pub struct Catalog {
 }
 
 #[derive(Clone, Debug)]
-pub struct State {
+pub(crate) struct State {
     pub revision: i64,
     /// Zero before the first compaction.
     pub compact_revision: i64,
@@ -104,11 +104,11 @@ impl Default for State {
 }
 
 impl State {
-    pub fn sequence(&self) -> i64 {
+    pub(crate) fn sequence(&self) -> i64 {
         self.pairs.get(SEQUENCE_KEY.as_bytes()).map_or(0, |pair| pair.version)
     }
 
-    pub fn apply(&mut self, operation: &Operation) {
+    pub(crate) fn apply(&mut self, operation: &Operation) {
         let Catalog { leases, roles, users, auth_enabled } = &mut self.catalog;
         match operation.clone() {
             Operation::Write { delete_prefix, mut puts } => {
@@ -194,7 +194,7 @@ impl State {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Record {
+pub(crate) struct Record {
     pub acknowledged: Vec<Operation>,
     /// The operation that was sent and has no response. A server may have it or not.
     pub pending: Option<Operation>,
@@ -203,14 +203,14 @@ pub struct Record {
 }
 
 impl Record {
-    pub fn acknowledge(&mut self, operation: Operation) {
+    pub(crate) fn acknowledge(&mut self, operation: Operation) {
         self.state.apply(&operation);
         self.acknowledged.push(operation);
         self.pending = None;
     }
 
     /// Returns each state at `revision` that contains the first `required` operations, with its number of operations.
-    pub fn states_at(&self, revision: i64, required: usize) -> Vec<(usize, State)> {
+    pub(crate) fn states_at(&self, revision: i64, required: usize) -> Vec<(usize, State)> {
         let mut state = State::default();
         let mut found = Vec::new();
         let mut operations = self.acknowledged.iter().chain(&self.pending);
@@ -225,7 +225,7 @@ impl Record {
     }
 
     /// Returns the number of operations up to the one that made `revision`.
-    pub fn count_until(&self, revision: i64) -> usize {
+    pub(crate) fn count_until(&self, revision: i64) -> usize {
         let mut state = State::default();
         let before = |operation: &&Operation| {
             let needed = state.revision < revision;
@@ -236,23 +236,23 @@ impl Record {
     }
 
     /// Continues from the state that a server was found to have.
-    pub fn rebase(&mut self, count: usize, state: State) {
+    pub(crate) fn rebase(&mut self, count: usize, state: State) {
         self.acknowledged.extend(self.pending.take());
         self.acknowledged.truncate(count);
         self.state = state;
     }
 }
 
-pub fn sequence_put() -> Put {
+pub(crate) fn sequence_put() -> Put {
     Put { key: SEQUENCE_KEY.into(), value: Bytes::new(), lease: 0 }
 }
 
-pub fn pair_of(event: &Event) -> &KeyValue {
+pub(crate) fn pair_of(event: &Event) -> &KeyValue {
     event.kv.as_ref().expect("an event has a pair")
 }
 
 /// Returns the end of the range of a prefix, which must end in a byte below 255.
-pub fn prefix_end(prefix: &[u8]) -> Bytes {
+pub(crate) fn prefix_end(prefix: &[u8]) -> Bytes {
     let mut end = prefix.to_vec();
     *end.last_mut().expect("a prefix is not empty") += 1;
     end.into()

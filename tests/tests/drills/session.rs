@@ -19,9 +19,9 @@ use tonic::{Request, Status};
 use crate::drills::record::{Operation, Put, ROOT_PASSWORD, SEQUENCE_KEY, prefix_end, sequence_put};
 
 /// A step that takes longer than this hangs.
-pub const STEP_TIMEOUT: Duration = Duration::from_secs(600);
+pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(600);
 /// A cluster that takes no write for this long is down.
-pub const OUTAGE_TIMEOUT: Duration = Duration::from_secs(120);
+pub(crate) const OUTAGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// After this time a write goes to the next member. It doubles each time that it passes, because links may be slow.
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(3);
 const ATTEMPT_TIMEOUT_MAX: Duration = Duration::from_secs(48);
@@ -38,7 +38,7 @@ macro_rules! rpc {
 pub(crate) use rpc;
 
 #[derive(Clone)]
-pub struct Session {
+pub(crate) struct Session {
     clients: Vec<Client>,
     current: usize,
     attempt_timeout: Duration,
@@ -48,7 +48,7 @@ pub struct Session {
 }
 
 impl Session {
-    pub fn new<'a>(members: impl IntoIterator<Item = &'a Server>) -> Session {
+    pub(crate) fn new<'a>(members: impl IntoIterator<Item = &'a Server>) -> Session {
         let clients = members.into_iter().map(|member| Client::lazy(&member.url())).collect();
         Session {
             clients,
@@ -59,11 +59,11 @@ impl Session {
         }
     }
 
-    pub fn client(&self) -> &Client {
+    pub(crate) fn client(&self) -> &Client {
         &self.clients[self.current]
     }
 
-    pub fn request<T>(&self, message: T) -> Request<T> {
+    pub(crate) fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         if let Some(Some(token)) = &self.token {
             request.metadata_mut().insert("token", token.clone());
@@ -72,7 +72,7 @@ impl Session {
     }
 
     /// Logs in as root, unless it has done so. Returns whether authentication is on.
-    pub async fn log_in(&mut self) -> Result<bool, Status> {
+    pub(crate) async fn log_in(&mut self) -> Result<bool, Status> {
         if self.token.is_none() {
             self.token = Some(match self.authenticate("root", &self.root_password).await {
                 Ok(token) => Some(token.parse().expect("a token is ASCII")),
@@ -83,13 +83,13 @@ impl Session {
         Ok(matches!(self.token, Some(Some(_))))
     }
 
-    pub async fn authenticate(&self, name: &str, password: &str) -> Result<String, Status> {
+    pub(crate) async fn authenticate(&self, name: &str, password: &str) -> Result<String, Status> {
         let request = pb::AuthenticateRequest { name: name.into(), password: password.into() };
         Ok(self.client().auth.clone().authenticate(request).await?.into_inner().token)
     }
 
     /// Returns the index of a member that says that it leads.
-    pub async fn leader(mut self) -> usize {
+    pub(crate) async fn leader(mut self) -> usize {
         let start = Instant::now();
         loop {
             if self.log_in().await.is_ok()
@@ -105,13 +105,13 @@ impl Session {
     }
 
     /// Turns to the next member, and forgets the token.
-    pub fn rotate(&mut self) {
+    pub(crate) fn rotate(&mut self) {
         self.current = (self.current + 1) % self.clients.len();
         self.token = None;
     }
 
     /// Repeats an operation until it is acknowledged. Returns what [`Session::attempt`] returns.
-    pub async fn send(&mut self, operation: &Operation, sequence: i64) -> Option<i64> {
+    pub(crate) async fn send(&mut self, operation: &Operation, sequence: i64) -> Option<i64> {
         let start = Instant::now();
         loop {
             match self.attempt(operation, sequence).await {
@@ -123,7 +123,11 @@ impl Session {
     }
 
     /// Sends an operation once. `sequence` is the version of the sequence key before it. Returns the revision of a write.
-    pub async fn attempt(&mut self, operation: &Operation, sequence: i64) -> Result<Option<i64>, Status> {
+    pub(crate) async fn attempt(
+        &mut self,
+        operation: &Operation,
+        sequence: i64,
+    ) -> Result<Option<i64>, Status> {
         let timeout =
             if matches!(operation, Operation::Burst(_)) { STEP_TIMEOUT } else { self.attempt_timeout };
         let attempt = async {

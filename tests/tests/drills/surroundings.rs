@@ -25,7 +25,7 @@ const ELECTION_ROUND_TRIPS: u32 = 10;
 const QUEUED_BYTES: usize = 256 << 10;
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Surroundings {
+pub(crate) struct Surroundings {
     pub network: Option<Network>,
     /// How wrong the wall clocks of some machines are. They also step both ways.
     pub clock_error: Option<ClockError>,
@@ -34,7 +34,7 @@ pub struct Surroundings {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Network {
+pub(crate) struct Network {
     pub between_members: Link,
     /// The link between the machine of the tools and each member.
     pub to_tools: Link,
@@ -44,7 +44,7 @@ pub struct Network {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ClockError {
+pub(crate) enum ClockError {
     Seconds,
     Hours,
     Years,
@@ -52,7 +52,7 @@ pub enum ClockError {
 
 impl ClockError {
     /// Draws the size of an error.
-    pub fn draw_s(self, rng: &mut impl Rng) -> i64 {
+    pub(crate) fn draw_s(self, rng: &mut impl Rng) -> i64 {
         const HOUR_S: i64 = 3_600;
         const YEAR_S: i64 = 365 * 24 * HOUR_S;
         rng.random_range(match self {
@@ -65,7 +65,7 @@ impl ClockError {
 
 impl Surroundings {
     /// Draws the surroundings of a test that sends about `transfer_bytes` over a link at once.
-    pub fn from_seed(seed: u64, transfer_bytes: usize) -> Surroundings {
+    pub(crate) fn from_seed(seed: u64, transfer_bytes: usize) -> Surroundings {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         // A test draws its other choices from the same seed.
         rng.set_stream(1);
@@ -85,21 +85,21 @@ impl Surroundings {
         }
     }
 
-    pub fn election_timeout(&self) -> Duration {
+    pub(crate) fn election_timeout(&self) -> Duration {
         let link = self.network.unwrap_or_default().between_members;
         let needed = ELECTION_ROUND_TRIPS * 2 * link.delay + link.sending_time(QUEUED_BYTES);
         needed.max(ELECTION_TIMEOUT_MIN)
     }
 
     /// Returns the flags with which an operator tunes a member for these links.
-    pub fn member_flags(&self) -> [String; 2] {
+    pub(crate) fn member_flags(&self) -> [String; 2] {
         let heartbeat_ms = self.election_timeout().as_millis() / u128::from(ELECTION_ROUND_TRIPS);
         let election_ms = heartbeat_ms * u128::from(ELECTION_ROUND_TRIPS);
         [format!("--heartbeat-interval={heartbeat_ms}"), format!("--election-timeout={election_ms}")]
     }
 
     /// Returns a name for each kind of surrounding that these have.
-    pub fn kinds(&self) -> Vec<String> {
+    pub(crate) fn kinds(&self) -> Vec<String> {
         let network = self.network.unwrap_or_default();
         let links = [network.between_members, network.to_tools];
         let network_kinds = [

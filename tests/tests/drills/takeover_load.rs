@@ -28,18 +28,23 @@ const WRITER_PAUSE: Duration = Duration::from_millis(10);
 /// The record of a drill of hours must stay small.
 const SLOW_WRITER_PAUSE: Duration = Duration::from_millis(500);
 
-pub enum Load {
+pub(super) enum Load {
     Contending { workload: Arc<workload::Workload>, clients: JoinSet<()> },
     Mixed { workload: Workload, writer: Writer },
 }
 
 impl Load {
     /// Returns false after counting a skip.
-    pub fn can_be_checked() -> bool {
+    pub(super) fn can_be_checked() -> bool {
         porcupine::checker().is_some()
     }
 
-    pub async fn start(members: &[Server], is_mixed: bool, rng: &mut ChaCha8Rng, lasts_hours: bool) -> Load {
+    pub(super) async fn start(
+        members: &[Server],
+        is_mixed: bool,
+        rng: &mut ChaCha8Rng,
+        lasts_hours: bool,
+    ) -> Load {
         if is_mixed {
             let workload = Workload::new(rng.random());
             let mut session = Session::new(members);
@@ -59,7 +64,7 @@ impl Load {
         Load::Contending { workload, clients }
     }
 
-    pub fn name(&self) -> &'static str {
+    pub(super) fn name(&self) -> &'static str {
         match self {
             Load::Contending { .. } => "histories that Porcupine accepts",
             Load::Mixed { workload, .. } if workload.record.borrow().state.catalog.auth_enabled => {
@@ -77,7 +82,7 @@ impl Load {
     }
 
     /// Waits until the cluster has acknowledged some more writes.
-    pub async fn advance(&self) {
+    pub(super) async fn advance(&self) {
         let wanted = self.changes() + STEP_CHANGES;
         let began = Instant::now();
         while self.changes() < wanted {
@@ -87,7 +92,7 @@ impl Load {
     }
 
     /// Ends the load, and checks that every member has all that was acknowledged.
-    pub async fn verify(self, members: &[Server]) {
+    pub(super) async fn verify(self, members: &[Server]) {
         match self {
             Load::Contending { workload, clients } => {
                 workload.is_done.store(true, Relaxed);

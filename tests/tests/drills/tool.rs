@@ -16,7 +16,7 @@ use rustix::process::Signal;
 /// A program has had the time to install its signal handlers after this many clock ticks of CPU time.
 const STARTUP_TICKS: u64 = 10;
 
-pub struct Tool {
+pub(super) struct Tool {
     child: ChildGuard,
     stdout: PathBuf,
     stderr: PathBuf,
@@ -24,7 +24,7 @@ pub struct Tool {
 
 impl Tool {
     /// Starts `command` in `dir`, with the words of `line` as its arguments and `input` on its standard input.
-    pub fn spawn(mut command: Command, line: &str, input: &str, dir: &Path) -> Tool {
+    pub(super) fn spawn(mut command: Command, line: &str, input: &str, dir: &Path) -> Tool {
         let stdout = dir.join("stdout");
         let stderr = dir.join("stderr");
         let create = |path| File::create(path).expect("a file for the output");
@@ -42,30 +42,30 @@ impl Tool {
         Tool { child, stdout, stderr }
     }
 
-    pub fn status(&mut self) -> Option<ExitStatus> {
+    pub(super) fn status(&mut self) -> Option<ExitStatus> {
         self.child.status()
     }
 
-    pub fn stdout(&self) -> String {
+    pub(super) fn stdout(&self) -> String {
         read(&self.stdout)
     }
 
-    pub fn stderr(&self) -> String {
+    pub(super) fn stderr(&self) -> String {
         read(&self.stderr)
     }
 
-    pub fn signal(&self, signal: Signal) {
+    pub(super) fn signal(&self, signal: Signal) {
         self.child.signal(signal);
     }
 
     /// Kills the tool, and waits until it has closed its files.
-    pub fn kill(&mut self) {
+    pub(super) fn kill(&mut self) {
         self.child.signal(Signal::KILL);
         self.child.wait().expect("the tool is our child");
     }
 
     /// Returns whether the tool handles `signal`, or has had the time to prepare for it.
-    pub fn is_ready_for(&self, signal: Signal) -> bool {
+    pub(super) fn is_ready_for(&self, signal: Signal) -> bool {
         let proc = |name| read(Path::new(&format!("/proc/{}/{name}", self.child.id())));
         // These set up a wrong clock, and then become the tool.
         if matches!(proc("comm").trim(), "sh" | "env") {

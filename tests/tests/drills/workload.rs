@@ -21,10 +21,10 @@ use tonic::Status;
 use crate::drills::record::{Operation, Put, ROOT_PASSWORD, Record, State};
 use crate::drills::session::Session;
 
-pub const VALUE_BYTES_MAX: usize = 1_000_000;
+pub(crate) const VALUE_BYTES_MAX: usize = 1_000_000;
 /// All keys but the sequence key begin with this, then a digit below [`FOLDERS`] and a slash.
-pub const KEY_PREFIX: &str = "k/";
-pub const FOLDERS: u32 = 8;
+pub(crate) const KEY_PREFIX: &str = "k/";
+pub(crate) const FOLDERS: u32 = 8;
 /// etcd takes at most 128 operations in a transaction.
 const PUTS_MAX: usize = 100;
 /// No lease ends during a drill.
@@ -39,7 +39,7 @@ static NOISE: LazyLock<Bytes> = LazyLock::new(|| {
 
 /// The record, and the source of its next operations.
 #[derive(Clone)]
-pub struct Workload {
+pub(crate) struct Workload {
     pub record: Rc<RefCell<Record>>,
     rng: Rc<RefCell<ChaCha8Rng>>,
     /// Whether the mix has changes of users and roles. Each clone has its own setting.
@@ -47,25 +47,25 @@ pub struct Workload {
 }
 
 impl Workload {
-    pub fn new(seed: u64) -> Workload {
+    pub(crate) fn new(seed: u64) -> Workload {
         let rng = Rc::new(RefCell::new(ChaCha8Rng::seed_from_u64(seed)));
         Workload { record: Rc::default(), rng, changes_users: true }
     }
 
     /// Returns the number of acknowledged operations.
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.record.borrow().acknowledged.len()
     }
 
     /// Repeats an operation until it is acknowledged.
-    pub async fn send(&self, session: &mut Session, operation: Operation) {
+    pub(crate) async fn send(&self, session: &mut Session, operation: Operation) {
         let sequence = self.begin(&operation);
         let revision = session.send(&operation, sequence).await;
         self.acknowledge(operation, revision);
     }
 
     /// Sends the pending operation, or else this one, once. It stays pending if it fails.
-    pub async fn attempt(&self, session: &mut Session, operation: Operation) -> Result<(), Status> {
+    pub(crate) async fn attempt(&self, session: &mut Session, operation: Operation) -> Result<(), Status> {
         let operation = self.record.borrow().pending.clone().unwrap_or(operation);
         let sequence = self.begin(&operation);
         let revision = session.attempt(&operation, sequence).await?;
@@ -74,13 +74,13 @@ impl Workload {
     }
 
     /// Sends `count` operations of all kinds, with small values.
-    pub async fn send_mixed(&self, session: &mut Session, count: usize) {
+    pub(crate) async fn send_mixed(&self, session: &mut Session, count: usize) {
         for _ in 0..count {
             self.send(session, self.draw_mixed()).await;
         }
     }
 
-    pub async fn enable_auth(&self, session: &mut Session) {
+    pub(crate) async fn enable_auth(&self, session: &mut Session) {
         let root = || "root".to_owned();
         self.send(session, Operation::AddUser { name: root(), password: ROOT_PASSWORD.into() }).await;
         self.send(session, Operation::GrantRole { user: root(), role: root() }).await;
@@ -104,7 +104,7 @@ impl Workload {
     }
 
     /// Draws a write of about `total_bytes`, in values of about `value_bytes`, to keys that are mostly new.
-    pub fn draw_bulk(&self, total_bytes: usize, value_bytes: usize) -> Operation {
+    pub(crate) fn draw_bulk(&self, total_bytes: usize, value_bytes: usize) -> Operation {
         let rng = &mut *self.rng.borrow_mut();
         let record = self.record.borrow();
         let count = (total_bytes / value_bytes).clamp(1, PUTS_MAX);
@@ -112,7 +112,7 @@ impl Workload {
         Operation::Write { delete_prefix: None, puts }
     }
 
-    pub fn draw_mixed(&self) -> Operation {
+    pub(crate) fn draw_mixed(&self) -> Operation {
         let rng = &mut *self.rng.borrow_mut();
         let record = self.record.borrow();
         let state = &record.state;
@@ -179,14 +179,14 @@ fn draw_catalog_change(rng: &mut ChaCha8Rng, state: &State, number: usize) -> Op
 }
 
 /// A client that writes beside a procedure.
-pub struct Writer {
+pub(crate) struct Writer {
     stop: Rc<Cell<bool>>,
     task: JoinHandle<()>,
 }
 
 impl Writer {
     /// Sends one operation after each `pause`. It repeats an operation that fails, without end.
-    pub fn start(workload: Workload, mut session: Session, pause: Duration) -> Writer {
+    pub(crate) fn start(workload: Workload, mut session: Session, pause: Duration) -> Writer {
         let stop = Rc::new(Cell::new(false));
         let stopped = stop.clone();
         let task = tokio::task::spawn_local(async move {
@@ -202,14 +202,14 @@ impl Writer {
     }
 
     /// Ends after the next acknowledgement, so nothing stays pending.
-    pub async fn finish(self) {
+    pub(crate) async fn finish(self) {
         self.stop.set(true);
         let ended = tokio::time::timeout(crate::drills::session::OUTAGE_TIMEOUT, self.task).await;
         ended.expect("the cluster takes writes").expect("the writer does not panic");
     }
 
     /// Ends at once. An operation may stay pending.
-    pub async fn abort(self) {
+    pub(crate) async fn abort(self) {
         self.task.abort();
         assert!(self.task.await.is_err_and(|error| error.is_cancelled()), "the writer has panicked");
     }

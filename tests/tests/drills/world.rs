@@ -26,7 +26,7 @@ use crate::drills::surroundings::Surroundings;
 const CUT_ELECTIONS_MAX: f64 = 3.0;
 const CUT_TIME_MAX: Duration = Duration::from_secs(12);
 
-pub struct World {
+pub(crate) struct World {
     pub surroundings: Surroundings,
     /// The size of the next disks. Their images are sparse.
     pub disk_mib: u32,
@@ -59,7 +59,7 @@ enum Disturbance {
 }
 
 impl World {
-    pub fn new(surroundings: Surroundings, seed: u64, disk_mib: u32) -> World {
+    pub(crate) fn new(surroundings: Surroundings, seed: u64, disk_mib: u32) -> World {
         let mut world = World {
             surroundings,
             disk_mib,
@@ -79,7 +79,7 @@ impl World {
     }
 
     /// Gives a member that has never run a machine of its own.
-    pub fn place(&mut self, member: &mut Server) {
+    pub(crate) fn place(&mut self, member: &mut Server) {
         let number = self.machines.len();
         let listen_peer_url = member.peer_url();
         let url = self.route(number, &member.url());
@@ -108,36 +108,36 @@ impl World {
     }
 
     /// Returns the URL at which tools reach a member.
-    pub fn url(&self, member: &Server) -> String {
+    pub(crate) fn url(&self, member: &Server) -> String {
         self.machine(member).url.clone()
     }
 
     /// Returns the URL at which tools reach a further port of a member.
-    pub fn expose(&self, member: &Server, url: &str) -> String {
+    pub(crate) fn expose(&self, member: &Server, url: &str) -> String {
         self.route(self.machine(member).number, url)
     }
 
-    pub fn listen_peer_url(&self, member: &Server) -> String {
+    pub(crate) fn listen_peer_url(&self, member: &Server) -> String {
         self.machine(member).listen_peer_url.clone()
     }
 
-    pub fn volume(&self, member: &Server) -> Option<&Volume> {
+    pub(crate) fn volume(&self, member: &Server) -> Option<&Volume> {
         self.machine(member).volume.as_ref()
     }
 
     /// Returns a command that runs `program` on the machine of the tools.
-    pub fn command(&self, program: &Path) -> Command {
+    pub(crate) fn command(&self, program: &Path) -> Command {
         self.tool_clock.as_ref().map_or_else(|| Command::new(program), |clock| clock.command(program))
     }
 
     /// Moves the members close together, for a part of the test that only prepares or compares their data.
-    pub fn remove_distance(&self) {
+    pub(crate) fn remove_distance(&self) {
         if let Some(net) = &self.net {
             net.set_all_links(Link::default());
         }
     }
 
-    pub fn restore_distance(&self) {
+    pub(crate) fn restore_distance(&self) {
         if let Some((net, network)) = self.net.as_ref().zip(self.surroundings.network) {
             net.set_all_links(network.between_members);
         }
@@ -145,7 +145,7 @@ impl World {
 
     /// Resets connections, cuts a direction or steps a clock, if the surroundings have any of that. Returns a line for
     /// the log.
-    pub fn disturb(&mut self) -> Option<String> {
+    pub(crate) fn disturb(&mut self) -> Option<String> {
         let network = self.surroundings.network.unwrap_or_default();
         let mut possible = Vec::new();
         possible.extend(network.has_resets.then_some(Disturbance::Reset));
@@ -159,7 +159,7 @@ impl World {
     }
 
     /// Ends all cuts now.
-    pub fn heal(&self) {
+    pub(crate) fn heal(&self) {
         if let Some(net) = &self.net {
             net.heal();
         }
@@ -168,7 +168,7 @@ impl World {
     /// Takes the power from these members at once, and gives it back. Their disks keep some of what was not
     /// synced. They do not start again. A member without a
     /// disk of its own is only killed.
-    pub fn lose_power(&mut self, members: &mut [&mut Server]) {
+    pub(crate) fn lose_power(&mut self, members: &mut [&mut Server]) {
         let mut rng = ChaCha8Rng::from_rng(&mut self.rng);
         let volumes: Vec<&Volume> = members.iter().filter_map(|member| self.volume(member)).collect();
         volumes.iter().for_each(|volume| volume.write_back_some(&mut rng));

@@ -9,7 +9,7 @@ use cairn_tests::server::Server;
 use cairn_tests::tools;
 
 /// Runs `cairnctl` with the words of `line`, and with `input` on its standard input.
-pub fn try_cairnctl(line: &str, input: &str) -> Output {
+pub(super) fn try_cairnctl(line: &str, input: &str) -> Output {
     let mut command = Command::new(tools::cairnctl());
     command.args(line.split_whitespace()).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = ChildGuard::spawn(&mut command);
@@ -20,25 +20,25 @@ pub fn try_cairnctl(line: &str, input: &str) -> Output {
 }
 
 /// Runs `cairnctl`, which must succeed. Returns its output.
-pub fn cairnctl(line: &str, input: &str) -> String {
+pub(super) fn cairnctl(line: &str, input: &str) -> String {
     let output = try_cairnctl(line, input);
     assert!(output.status.success(), "cairnctl {line}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).expect("text")
 }
 
 /// Runs a command of `cairnctl` on `server`. It must succeed.
-pub fn on(server: &Server, line: &str) -> String {
+pub(super) fn on(server: &Server, line: &str) -> String {
     cairnctl(&format!("--endpoints={} {line}", server.url()), "")
 }
 
 /// Returns true if a command of `cairnctl` succeeds on `server`.
-pub fn is_allowed(server: &Server, line: &str) -> bool {
+pub(super) fn is_allowed(server: &Server, line: &str) -> bool {
     try_cairnctl(&format!("--endpoints={} {line}", server.url()), "").status.success()
 }
 
 /// Writes `open` and `secret`, lets `reader` read the first, and switches authentication on. `root_flag` gives root
 /// its password, or none.
-pub fn protect(server: &Server, root_flag: &str) {
+pub(super) fn protect(server: &Server, root_flag: &str) {
     for line in [
         "put open 1",
         "put secret 2",
@@ -55,7 +55,7 @@ pub fn protect(server: &Server, root_flag: &str) {
 }
 
 /// Checks that everything that [`protect`] set up still holds.
-pub fn assert_protected(server: &Server, root_password: &str) {
+pub(super) fn assert_protected(server: &Server, root_password: &str) {
     assert_eq!(on(server, "--user=reader:word get open"), "open\n1\n");
     assert_eq!(on(server, &format!("--user=root:{root_password} get secret")), "secret\n2\n");
     for line in ["get open", "--user=reader:word get secret", "--user=reader:word put open 2"] {

@@ -11,7 +11,7 @@
 mod children;
 mod cluster;
 mod endpoints;
-pub mod process;
+pub(crate) mod process;
 mod table;
 
 use std::collections::BTreeMap;

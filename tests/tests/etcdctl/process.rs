@@ -20,12 +20,12 @@ use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::net::TcpStream;
 
-pub const LIFE_S: u32 = 1_800;
-pub const POLL: Duration = Duration::from_millis(25);
+pub(crate) const LIFE_S: u32 = 1_800;
+pub(crate) const POLL: Duration = Duration::from_millis(25);
 
 /// What a command did wrong.
 #[derive(Debug)]
-pub struct Failure(pub String);
+pub(crate) struct Failure(pub String);
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -35,27 +35,27 @@ impl fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-pub type Outcome<T = ()> = Result<T, Failure>;
+pub(crate) type Outcome<T = ()> = Result<T, Failure>;
 
-pub fn ensure(holds: bool, otherwise: &str) -> Outcome {
+pub(crate) fn ensure(holds: bool, otherwise: &str) -> Outcome {
     if holds { Ok(()) } else { Err(Failure(otherwise.to_owned())) }
 }
 
 /// Links `cairnctl` into `dir` under the name `etcdctl`.
-pub fn link_as_etcdctl(dir: &Path) -> PathBuf {
+pub(crate) fn link_as_etcdctl(dir: &Path) -> PathBuf {
     let link = dir.join("etcdctl");
     std::os::unix::fs::symlink(tools::cairnctl(), &link).expect("the directory takes a link");
     link
 }
 
-pub struct Process {
+pub(crate) struct Process {
     /// The process `timeout`, which leads the group, and the command.
     group: ProcessGroup,
     dir: TempDir,
 }
 
 impl Process {
-    pub fn start(program: &Path, args: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Process {
+    pub(crate) fn start(program: &Path, args: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Process {
         let dir = tempfile::tempdir().expect("a directory for the command");
         let file = |name| File::create(dir.path().join(name)).expect("a file for output");
         let mut command = bounded_command_with(&["--foreground", "--signal=KILL"], LIFE_S);
@@ -72,7 +72,7 @@ impl Process {
     }
 
     /// Starts the gRPC proxy of a server program. Returns it with its address once it listens.
-    pub async fn start_proxy(
+    pub(crate) async fn start_proxy(
         server: &Path,
         endpoints: &str,
         deadline: Instant,
@@ -90,41 +90,41 @@ impl Process {
         Ok((proxy, address))
     }
 
-    pub fn dir(&self) -> &Path {
+    pub(crate) fn dir(&self) -> &Path {
         self.dir.path()
     }
 
     /// Writes the whole standard input, and closes it.
-    pub fn input(&mut self, text: &str) {
+    pub(crate) fn input(&mut self, text: &str) {
         let written = self.group.stdin().take().expect("the input is open").write_all(text.as_bytes());
         // A command that has ended takes no input. Its status then says why.
         assert!(written.as_ref().err().is_none_or(|e| e.kind() == ErrorKind::BrokenPipe), "{written:?}");
     }
 
-    pub fn stdout(&self) -> String {
+    pub(crate) fn stdout(&self) -> String {
         self.read("stdout")
     }
 
-    pub fn stderr(&self) -> String {
+    pub(crate) fn stderr(&self) -> String {
         self.read("stderr")
     }
 
     /// Returns the exit status as a shell shows it, or `None` while the command runs.
-    pub fn status(&self) -> Option<i32> {
+    pub(crate) fn status(&self) -> Option<i32> {
         self.group.shell_status()
     }
 
     /// Sends SIGTERM to the command, and not to its children.
-    pub fn terminate(&self) {
+    pub(crate) fn terminate(&self) {
         self.group.signal_leader(Signal::TERM);
     }
 
-    pub fn signal_group(&self, signal: Signal) {
+    pub(crate) fn signal_group(&self, signal: Signal) {
         self.group.signal_all(signal);
     }
 
     /// Waits for the end of the command, and returns its status.
-    pub async fn ended(&self, deadline: Instant) -> Outcome<i32> {
+    pub(crate) async fn ended(&self, deadline: Instant) -> Outcome<i32> {
         loop {
             if let Some(status) = self.status() {
                 return Ok(status);
@@ -137,7 +137,7 @@ impl Process {
     }
 
     /// Waits for status 0, and returns the standard output.
-    pub async fn succeeded(&self, deadline: Instant) -> Outcome<String> {
+    pub(crate) async fn succeeded(&self, deadline: Instant) -> Outcome<String> {
         match self.ended(deadline).await? {
             0 => Ok(self.stdout()),
             _ => Err(self.failure("fails")),
@@ -145,7 +145,7 @@ impl Process {
     }
 
     /// Waits until the standard output contains `text`.
-    pub async fn printed(&self, text: &str, deadline: Instant) -> Outcome {
+    pub(crate) async fn printed(&self, text: &str, deadline: Instant) -> Outcome {
         while !self.stdout().contains(text) {
             if let Err(failure) = self.pause_before(deadline, &format!("does not print {text:?}")).await {
                 // The command may have printed the text just before it ended.
@@ -156,7 +156,7 @@ impl Process {
     }
 
     /// Pauses between two checks of an effect. Fails with `what` if the command has ended or the deadline has passed.
-    pub async fn pause_before(&self, deadline: Instant, what: &str) -> Outcome {
+    pub(crate) async fn pause_before(&self, deadline: Instant, what: &str) -> Outcome {
         if self.status().is_some() || Instant::now() > deadline {
             return Err(self.failure(what));
         }
@@ -165,7 +165,7 @@ impl Process {
     }
 
     /// Adds the status and the last two error lines to `what`.
-    pub fn failure(&self, what: &str) -> Failure {
+    pub(crate) fn failure(&self, what: &str) -> Failure {
         let status = self.status().map_or("still runs".to_owned(), |status| format!("status {status}"));
         let errors = self.stderr();
         let mut lines: Vec<&str> = errors.lines().filter(|line| !line.starts_with('{')).collect();

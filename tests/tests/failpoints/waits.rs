@@ -15,13 +15,13 @@ use futures_util::{StreamExt as _, stream};
 
 use crate::compression::wait_until;
 
-pub const MEMBERS: usize = 3;
+pub(super) const MEMBERS: usize = 3;
 
 async fn cluster() -> (Vec<Server>, Vec<Failpoints>) {
     cluster_of(Program::cairn_next()).await
 }
 
-pub async fn cluster_of(program: Program) -> (Vec<Server>, Vec<Failpoints>) {
+pub(super) async fn cluster_of(program: Program) -> (Vec<Server>, Vec<Failpoints>) {
     let mut servers: Vec<Server> = (0..MEMBERS).map(|_| Server::idle(program.clone())).collect();
     let points = servers.iter_mut().map(Server::serve_failpoints).collect();
     Server::found_cluster(&mut servers).await;

@@ -16,7 +16,7 @@ use crate::findings::support::until;
 const RESTING_LOOKS: u32 = 5;
 
 /// Waits until the daemon has done all that it can do without its clients.
-pub async fn rests(server: &Server) {
+pub(super) async fn rests(server: &Server) {
     let mut looks = 0;
     until(async || {
         let sleeps = read(server, "", "stat").values().all(|stat| stat.contains(") S "));
@@ -27,7 +27,7 @@ pub async fn rests(server: &Server) {
 }
 
 /// Returns the microseconds of CPU time that `work` costs the threads whose names begin with `prefix`.
-pub async fn cpu_us(server: &Server, prefix: &str, work: impl Future<Output = ()>) -> u64 {
+pub(super) async fn cpu_us(server: &Server, prefix: &str, work: impl Future<Output = ()>) -> u64 {
     let ns = |line: &String| -> u64 { line.split(' ').next().and_then(|n| n.parse().ok()).expect("a time") };
     rests(server).await;
     let before = read(server, prefix, "schedstat");

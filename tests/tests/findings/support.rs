@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 
 /// The password of every user.
-pub const PASSWORD: &str = "right";
+pub(super) const PASSWORD: &str = "right";
 /// A million logins fit into this time on a busy machine.
 const WAIT_MAX: Duration = Duration::from_secs(1_200);
 /// The time between two looks at a condition.
@@ -24,7 +24,7 @@ const POLL: Duration = Duration::from_millis(20);
 const PUTS: u64 = 100;
 
 /// Measures and prints a cost at two sizes.
-pub async fn measure(what: &str, sizes: [u64; 2], cost: impl AsyncFn(u64) -> u64) -> [u64; 2] {
+pub(super) async fn measure(what: &str, sizes: [u64; 2], cost: impl AsyncFn(u64) -> u64) -> [u64; 2] {
     static TURN: Mutex<()> = Mutex::const_new(());
     let _turn = TURN.lock().await;
     let at = async |size| tokio::time::timeout(WAIT_MAX, cost(size)).await.expect("the measurement ends");
@@ -34,7 +34,7 @@ pub async fn measure(what: &str, sizes: [u64; 2], cost: impl AsyncFn(u64) -> u64
 }
 
 /// Waits until the condition holds. [`measure`] bounds the wait.
-pub async fn until(mut holds: impl AsyncFnMut() -> bool) {
+pub(super) async fn until(mut holds: impl AsyncFnMut() -> bool) {
     loop {
         tokio::time::sleep(POLL).await;
         if holds().await {
@@ -44,7 +44,7 @@ pub async fn until(mut holds: impl AsyncFnMut() -> bool) {
 }
 
 /// Starts a daemon and puts this many keys into the range of [`all`].
-pub async fn filled(keys: u64, value_bytes: usize) -> Server {
+pub(super) async fn filled(keys: u64, value_bytes: usize) -> Server {
     let server = Server::start(Program::cairn()).await;
     let mut kv = server.client().await.kv;
     let put = |n| {
@@ -59,7 +59,7 @@ pub async fn filled(keys: u64, value_bytes: usize) -> Server {
 }
 
 /// Starts a daemon, adds root and these other users, and turns authentication on.
-pub async fn with_users(program: Program, others: &[String]) -> Server {
+pub(super) async fn with_users(program: Program, others: &[String]) -> Server {
     let server = Server::start(program.arg("--bcrypt-cost=4")).await;
     let mut auth = server.client().await.auth;
     for name in others.iter().cloned().chain(["root".to_owned()]) {
@@ -72,27 +72,27 @@ pub async fn with_users(program: Program, others: &[String]) -> Server {
     server
 }
 
-pub fn login(name: &str, password: &str) -> pb::AuthenticateRequest {
+pub(super) fn login(name: &str, password: &str) -> pb::AuthenticateRequest {
     pb::AuthenticateRequest { name: name.into(), password: password.into() }
 }
 
-pub fn all() -> pb::RangeRequest {
+pub(super) fn all() -> pb::RangeRequest {
     pb::RangeRequest { key: "k/".into(), range_end: "k0".into(), ..Default::default() }
 }
 
-pub fn watch_all(start_revision: i64) -> pb::WatchRequest {
+pub(super) fn watch_all(start_revision: i64) -> pb::WatchRequest {
     let pb::RangeRequest { key, range_end, .. } = all();
     let create = pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
     pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
 }
 
-pub async fn connect(url: &str) -> TcpStream {
+pub(super) async fn connect(url: &str) -> TcpStream {
     let (_, address) = url.split_once("://").expect("a URL");
     TcpStream::connect(address).await.expect("the daemon listens")
 }
 
 /// Sends a GET request. Returns the answer with its head.
-pub async fn get(
+pub(super) async fn get(
     mut socket: impl AsyncRead + AsyncWrite + Unpin,
     path: &str,
     body: &str,
@@ -105,7 +105,7 @@ pub async fn get(
 }
 
 /// Returns the number of watchers that the daemon's metrics report.
-pub async fn watchers(server: &Server) -> u64 {
+pub(super) async fn watchers(server: &Server) -> u64 {
     let page = get(connect(&server.url()).await, "/metrics", "").await.expect("the metrics");
     let count = page.lines().find_map(|line| line.strip_prefix("etcd_debugging_mvcc_watcher_total "));
     count.expect("the metric exists").parse().expect("a number")

@@ -36,14 +36,14 @@ const VERSION_2: CgroupFiles = CgroupFiles {
     anonymous: "anon",
 };
 
-pub struct MemoryCgroup {
+pub(super) struct MemoryCgroup {
     dir: PathBuf,
     files: &'static CgroupFiles,
 }
 
 impl MemoryCgroup {
     /// Makes a group. Fails without the right to, or if the test's own group passes no memory controller on.
-    pub fn create(limit_bytes: u64) -> io::Result<MemoryCgroup> {
+    pub(super) fn create(limit_bytes: u64) -> io::Result<MemoryCgroup> {
         let (parent, files) = own_cgroup()?;
         let dir = tempfile::Builder::new().prefix("cairn-test-").tempdir_in(parent)?.keep();
         let cgroup = MemoryCgroup { dir, files };
@@ -56,27 +56,27 @@ impl MemoryCgroup {
         Ok(cgroup)
     }
 
-    pub fn dir(&self) -> &Path {
+    pub(super) fn dir(&self) -> &Path {
         &self.dir
     }
 
     /// Returns the words that run the command after them in this group.
-    pub fn command_prefix(&self) -> Vec<String> {
+    pub(super) fn command_prefix(&self) -> Vec<String> {
         let processes = self.dir.join("cgroup.procs").display().to_string();
         ["sh", "-c", r#"echo $$ > "$0" && exec "$@""#, &processes].map(str::to_owned).into()
     }
 
     /// Returns `None` if the kernel is too old to count it.
-    pub fn peak_bytes(&self) -> Option<u64> {
+    pub(super) fn peak_bytes(&self) -> Option<u64> {
         read_number(&self.dir.join(self.files.peak))
     }
 
-    pub fn anonymous_bytes(&self) -> u64 {
+    pub(super) fn anonymous_bytes(&self) -> u64 {
         read_field(&self.dir.join("memory.stat"), self.files.anonymous).unwrap_or_default()
     }
 
     /// Returns how many programs the kernel has killed because the group had no memory left.
-    pub fn oom_kills(&self) -> u64 {
+    pub(super) fn oom_kills(&self) -> u64 {
         read_field(&self.dir.join(self.files.events), "oom_kill").expect("Linux counts such kills")
     }
 
@@ -94,7 +94,7 @@ impl Drop for MemoryCgroup {
 }
 
 /// Returns the memory that a program has without a group of its own.
-pub fn machine_memory_bytes() -> u64 {
+pub(super) fn machine_memory_bytes() -> u64 {
     let machine =
         read_field(Path::new("/proc/meminfo"), "MemTotal:").expect("Linux reports its memory") << 10;
     let Ok((dir, files)) = own_cgroup() else { return machine };

@@ -86,7 +86,7 @@ async fn found_cluster(fixture: &mut Fixture) {
 }
 
 /// Adds a member with an empty directory as a learner, and promotes it. The members before it must vote.
-pub async fn add_member(fixture: &mut Fixture, index: usize, name: &str, figure_name: &str) {
+pub(super) async fn add_member(fixture: &mut Fixture, index: usize, name: &str, figure_name: &str) {
     let voters = fixture.clients[..index].to_vec();
     let id = add_learner(&voters, &mut fixture.members[index], name).await;
     let begin = Instant::now();

@@ -24,7 +24,7 @@ const SLICE_PARTS: (u64, u64) = (32, 12);
 
 /// The old values that the fill has left.
 #[derive(Clone, Default)]
-pub struct FillHistory {
+pub(super) struct FillHistory {
     /// The revisions that replaced them.
     pub revisions: Range<i64>,
     pub bytes: u64,
@@ -33,24 +33,24 @@ pub struct FillHistory {
 }
 
 #[derive(Default)]
-pub struct Compactor {
+pub(super) struct Compactor {
     pub history: FillHistory,
     compacted: AtomicI64,
     count: AtomicU64,
 }
 
 impl Compactor {
-    pub fn new(history: FillHistory) -> Compactor {
+    pub(super) fn new(history: FillHistory) -> Compactor {
         Compactor { compacted: history.revisions.start.into(), history, count: 0.into() }
     }
 
     /// Returns how many compactions have finished.
-    pub fn count(&self) -> u64 {
+    pub(super) fn count(&self) -> u64 {
         self.count.load(Relaxed)
     }
 
     /// Compacts after half a period, and then after each period.
-    pub async fn keep_compacting(&self, members: &[Client], period: Duration) {
+    pub(super) async fn keep_compacting(&self, members: &[Client], period: Duration) {
         let mut ticks = interval_at(Instant::now() + period / 2, period);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut previous = requests::revision(members).await;
@@ -68,14 +68,14 @@ impl Compactor {
     }
 
     /// Returns the oldest revisions of the fill that hold about `bytes`, or `None` if none are left.
-    pub fn next_slice(&self, bytes: u64) -> Option<Range<i64>> {
+    pub(super) fn next_slice(&self, bytes: u64) -> Option<Range<i64>> {
         let Range { start, end } = self.history.revisions.clone();
         let compacted = self.compacted.load(Relaxed);
         let revisions = (end - start) as f64 * bytes as f64 / self.history.bytes.max(1) as f64;
         (compacted < end).then(|| compacted..end.min(compacted + (revisions as i64).max(1)))
     }
 
-    pub async fn compact(&self, members: &[Client], revision: i64) {
+    pub(super) async fn compact(&self, members: &[Client], revision: i64) {
         let begin = Instant::now();
         let before = self.compacted.fetch_max(revision, Relaxed);
         if revision <= before {

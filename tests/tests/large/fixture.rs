@@ -41,7 +41,7 @@ const STEPS_MAX: u32 = 9;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The fields end in this order.
-pub struct Fixture {
+pub(super) struct Fixture {
     pub settings: Settings,
     pub ledger: Ledger,
     pub compactor: Arc<Compactor>,
@@ -55,7 +55,7 @@ pub struct Fixture {
 
 impl Fixture {
     /// Prepares the members, and starts none.
-    pub fn new(steps: &StepRunner, settings: Settings, count: usize) -> Fixture {
+    pub(super) fn new(steps: &StepRunner, settings: Settings, count: usize) -> Fixture {
         let _runtime = steps.runtime.enter();
         let program = Program::cairn();
         // A tool that must be built is built now, and not beside a measurement.
@@ -87,7 +87,7 @@ impl Fixture {
     }
 
     /// Starts the first member and fills it. `history_bytes` of its store are old values.
-    pub async fn fill(&mut self, history_bytes: u64) {
+    pub(super) async fn fill(&mut self, history_bytes: u64) {
         let wanted = self.settings.store_bytes * self.members.len() as u64 * 5 / 4;
         let free = free_bytes();
         assert!(free >= wanted, "TMPDIR has {} MB free, and {} MB are needed", free / MB, wanted / MB);
@@ -134,12 +134,12 @@ impl Fixture {
     }
 
     /// Returns the bytes that the first member's store uses.
-    pub async fn size(&self) -> u64 {
+    pub(super) async fn size(&self) -> u64 {
         requests::status(&self.clients[..1]).await.db_size_in_use as u64
     }
 
     /// Returns the command for the load of Kubernetes on the first members. It does not compact.
-    pub fn kubernetes_command(&self, members: usize) -> Command {
+    pub(super) fn kubernetes_command(&self, members: usize) -> Command {
         let urls: Vec<String> = self.members[..members].iter().map(Server::url).collect();
         let mut command = Command::new(tools::cairn_bench());
         command.args([
@@ -155,7 +155,7 @@ impl Fixture {
     }
 
     /// Starts the members that do not run, and waits until all answer.
-    pub async fn start_members(&mut self) {
+    pub(super) async fn start_members(&mut self) {
         for member in &mut self.members {
             if !member.is_running() || member.exit_status().is_some() {
                 member.begin();
@@ -166,19 +166,19 @@ impl Fixture {
         }
     }
 
-    pub async fn start_member(&mut self, index: usize) {
+    pub(super) async fn start_member(&mut self, index: usize) {
         self.members[index].begin();
         self.wait_until_current(index).await;
     }
 
     /// Waits until a member answers a linearizable read.
-    pub async fn wait_until_current(&mut self, index: usize) {
+    pub(super) async fn wait_until_current(&mut self, index: usize) {
         let member = [self.clients[index].clone()];
         self.while_alive(requests::revision(&member)).await;
     }
 
     /// Waits for `work`, and fails as soon as a member ends by itself.
-    pub async fn while_alive<T>(&mut self, work: impl Future<Output = T>) -> T {
+    pub(super) async fn while_alive<T>(&mut self, work: impl Future<Output = T>) -> T {
         let watch = async {
             loop {
                 for (index, member) in self.members.iter_mut().enumerate().filter(|(_, m)| m.is_running()) {
@@ -200,7 +200,7 @@ impl Fixture {
     }
 
     /// Fails unless every member has every write that the ledger has recorded.
-    pub async fn assert_no_write_is_lost(&self, step: &str) {
+    pub(super) async fn assert_no_write_is_lost(&self, step: &str) {
         let mut lost = Vec::new();
         for member in &self.clients {
             lost.extend(self.ledger.lost_writes(member).await);
@@ -210,7 +210,7 @@ impl Fixture {
     }
 
     /// Prints what the members have warned of, and their memory. Fails if the kernel has killed one.
-    pub async fn sum_up(&self) {
+    pub(super) async fn sum_up(&self) {
         for (index, member) in self.members.iter().enumerate() {
             let mut warnings: BTreeMap<String, (u64, Value)> = BTreeMap::new();
             let log = member.log();

@@ -28,7 +28,7 @@ const PREFIX_END: &str = "/ledger0";
 const KEYS_PER_PAGE: i64 = 5_000;
 
 #[derive(Clone, Default)]
-pub struct Ledger(Arc<Mutex<LedgerState>>);
+pub(super) struct Ledger(Arc<Mutex<LedgerState>>);
 
 #[derive(Default)]
 struct LedgerState {
@@ -47,7 +47,7 @@ struct AcknowledgedWrite {
 }
 
 /// What the writers have met in a span of time.
-pub struct WriteSummary {
+pub(super) struct WriteSummary {
     pub writes: usize,
     pub p99: Duration,
     /// The longest time without an acknowledgement.
@@ -56,22 +56,22 @@ pub struct WriteSummary {
 
 impl Ledger {
     /// Starts the writers. They end with the returned set.
-    pub fn start_writers(&self, members: &[Client]) -> JoinSet<()> {
+    pub(super) fn start_writers(&self, members: &[Client]) -> JoinSet<()> {
         self.set_hurried(false);
         (0..WRITERS).map(|writer| self.clone().keep_writing(writer, members.to_vec())).collect()
     }
 
     /// Lets the writers write without pauses, so that writes are under way when a member is killed.
-    pub fn set_hurried(&self, is_hurried: bool) {
+    pub(super) fn set_hurried(&self, is_hurried: bool) {
         self.state().is_hurried = is_hurried;
     }
 
-    pub fn count(&self) -> usize {
+    pub(super) fn count(&self) -> usize {
         self.state().writes.len()
     }
 
     /// Waits until each writer could have written twice more.
-    pub async fn wait_for_writes(&self) {
+    pub(super) async fn wait_for_writes(&self) {
         let wanted = self.count() + 2 * WRITERS as usize;
         while self.count() < wanted {
             sleep(POLL_INTERVAL).await;
@@ -79,7 +79,7 @@ impl Ledger {
     }
 
     /// Sums up the time from `since` until now.
-    pub fn summary(&self, since: Instant) -> WriteSummary {
+    pub(super) fn summary(&self, since: Instant) -> WriteSummary {
         let state = self.state();
         let writes = &state.writes[state.writes.partition_point(|write| write.at < since)..];
         let times: Vec<Instant> =
@@ -95,7 +95,7 @@ impl Ledger {
     }
 
     /// Returns the acknowledged keys that a member lacks, or has with another value or revision.
-    pub async fn lost_writes(&self, member: &Client) -> Vec<String> {
+    pub(super) async fn lost_writes(&self, member: &Client) -> Vec<String> {
         let entry = |write: &AcknowledgedWrite| (key_of(write.attempt).into_bytes(), write.revision);
         let mut missing: BTreeMap<Vec<u8>, i64> = self.state().writes.iter().map(entry).collect();
         let range_end = PREFIX_END.into();

@@ -16,7 +16,7 @@ use crate::large::report::{figure, progress, seconds};
 use crate::large::requests;
 use crate::large::tool::ToolProcess;
 
-pub struct RunningLoad {
+pub(super) struct RunningLoad {
     step: &'static str,
     bench: ToolProcess,
     tasks: JoinSet<()>,
@@ -26,7 +26,7 @@ pub struct RunningLoad {
 }
 
 /// The figures of a step that may have a goal.
-pub struct LoadResult {
+pub(super) struct LoadResult {
     pub p99_ms: f64,
     pub failed_requests: f64,
     /// By how much the term has risen.
@@ -35,13 +35,17 @@ pub struct LoadResult {
 
 impl RunningLoad {
     /// Returns when the load runs, and has had its first writes acknowledged.
-    pub async fn start(step: &'static str, fixture: &mut Fixture, compact_every: Duration) -> RunningLoad {
+    pub(super) async fn start(
+        step: &'static str,
+        fixture: &mut Fixture,
+        compact_every: Duration,
+    ) -> RunningLoad {
         fixture.start_members().await;
         RunningLoad::start_on(step, fixture, fixture.members.len(), compact_every).await
     }
 
     /// Does the same on the first members only, which must run.
-    pub async fn start_on(
+    pub(super) async fn start_on(
         step: &'static str,
         fixture: &Fixture,
         members: usize,
@@ -66,18 +70,18 @@ impl RunningLoad {
     }
 
     /// Returns how many compactions have finished beside this load.
-    pub fn compactions(&self, fixture: &Fixture) -> u64 {
+    pub(super) fn compactions(&self, fixture: &Fixture) -> u64 {
         fixture.compactor.count() - self.compactions
     }
 
     /// Ends the load without its checks. Prints the p99 of the ledger's writes.
-    pub fn abandon(self, fixture: &Fixture) {
+    pub(super) fn abandon(self, fixture: &Fixture) {
         let p99 = fixture.ledger.summary(self.begin).p99;
         figure(&format!("{}.p99-of-own-writes", self.step), format_args!("{p99:.1?}"));
     }
 
     /// Ends the load once the members take writes, and prints its figures.
-    pub async fn finish(mut self, fixture: &Fixture) -> LoadResult {
+    pub(super) async fn finish(mut self, fixture: &Fixture) -> LoadResult {
         let step = self.step;
         fixture.ledger.wait_for_writes().await;
         seconds(&format!("{step}.longest-pause-of-writes"), fixture.ledger.summary(self.begin).longest_gap);

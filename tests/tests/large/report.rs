@@ -20,7 +20,7 @@ use crate::large::settings::Settings;
 static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// Prints a line of progress.
-pub fn progress(line: impl Display) {
+pub(super) fn progress(line: impl Display) {
     let seconds = START.elapsed().as_secs();
     let line = format!("[{:3}:{:02}] {line}\n", seconds / 60, seconds % 60);
     if scale::is_full() {
@@ -32,7 +32,7 @@ pub fn progress(line: impl Display) {
 }
 
 /// Prints a figure of the scorecard.
-pub fn figure(name: &str, value: impl Display) {
+pub(super) fn figure(name: &str, value: impl Display) {
     println!("score: {name} {value}");
     if scale::is_full() {
         progress(format_args!("figure: {name} {value}"));
@@ -40,24 +40,24 @@ pub fn figure(name: &str, value: impl Display) {
 }
 
 /// Prints a figure of the scorecard that should not exceed `most`.
-pub fn goal(name: &str, value: f64, most: f64) {
+pub(super) fn goal(name: &str, value: f64, most: f64) {
     let verdict = if value <= most { "ok" } else { "miss" };
     let rounded = |number: f64| (number * 100.0).round() / 100.0;
     figure(name, format_args!("{} <={} {verdict}", rounded(value), rounded(most)));
 }
 
-pub fn seconds(name: &str, time: Duration) {
+pub(super) fn seconds(name: &str, time: Duration) {
     figure(name, format_args!("{:.2} s", time.as_secs_f64()));
 }
 
-pub struct StepRunner {
+pub(super) struct StepRunner {
     pub runtime: Runtime,
     settings: Settings,
     failures: Vec<String>,
 }
 
 impl StepRunner {
-    pub fn new(settings: &Settings) -> StepRunner {
+    pub(super) fn new(settings: &Settings) -> StepRunner {
         progress(format_args!("{settings:?}"));
         // A step runs on the test's thread and may block it. Writers and compactions have these threads.
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
@@ -65,12 +65,17 @@ impl StepRunner {
     }
 
     /// Runs a step. Returns `None` if it has failed, or is left out.
-    pub fn run<T>(&mut self, name: &str, step: impl Future<Output = T>) -> Option<T> {
+    pub(super) fn run<T>(&mut self, name: &str, step: impl Future<Output = T>) -> Option<T> {
         self.run_for(name, self.settings.step_timeout, step)
     }
 
     /// Does the same with another time limit.
-    pub fn run_for<T>(&mut self, name: &str, timeout: Duration, step: impl Future<Output = T>) -> Option<T> {
+    pub(super) fn run_for<T>(
+        &mut self,
+        name: &str,
+        timeout: Duration,
+        step: impl Future<Output = T>,
+    ) -> Option<T> {
         if self.settings.skipped.iter().any(|skipped| skipped == name) {
             figure(name, "left out");
             return None;
@@ -92,7 +97,7 @@ impl StepRunner {
     }
 
     /// Fails the test if a step has failed.
-    pub fn finish(&self) {
+    pub(super) fn finish(&self) {
         assert!(self.failures.is_empty(), "steps have failed:\n{}", self.failures.join("\n"));
     }
 }

@@ -13,14 +13,14 @@ use tonic::{Response, Status};
 
 use crate::large::report::progress;
 
-pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between two attempts grows to this, because each refusal may leave a line in a log.
 const RETRY_INTERVAL_MAX: Duration = Duration::from_millis(500);
 const COMPLAINT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Sends a request to these members in turn, until one accepts it.
-pub async fn accepted<T, F>(what: &str, members: &[Client], request: impl Fn(Client) -> F) -> T
+pub(super) async fn accepted<T, F>(what: &str, members: &[Client], request: impl Fn(Client) -> F) -> T
 where
     F: Future<Output = Result<Response<T>, Status>>,
 {
@@ -41,7 +41,7 @@ where
 }
 
 /// Returns the revision of a linearizable read. The member that answers has applied everything before it.
-pub async fn revision(members: &[Client]) -> i64 {
+pub(super) async fn revision(members: &[Client]) -> i64 {
     let read = |mut member: Client| async move {
         member.kv.range(pb::RangeRequest { key: "none".into(), ..Default::default() }).await
     };
@@ -49,20 +49,24 @@ pub async fn revision(members: &[Client]) -> i64 {
 }
 
 /// Returns the status of the first member that answers.
-pub async fn status(members: &[Client]) -> pb::StatusResponse {
+pub(super) async fn status(members: &[Client]) -> pb::StatusResponse {
     let ask = |mut member: Client| async move { member.maintenance.status(pb::StatusRequest {}).await };
     accepted("the status", members, ask).await
 }
 
 /// Returns `None` if the member does not answer soon.
-pub async fn try_status(member: &Client) -> Option<pb::StatusResponse> {
+pub(super) async fn try_status(member: &Client) -> Option<pb::StatusResponse> {
     let response = timeout(STATUS_TIMEOUT, member.maintenance.clone().status(pb::StatusRequest {})).await;
     response.ok()?.ok().map(Response::into_inner)
 }
 
 /// Repeats a change until it is made. The error `repeated` says that an attempt without an answer has made it.
-pub async fn change<T, F>(what: &str, members: &[Client], repeated: &str, request: impl Fn(Client) -> F)
-where
+pub(super) async fn change<T, F>(
+    what: &str,
+    members: &[Client],
+    repeated: &str,
+    request: impl Fn(Client) -> F,
+) where
     F: Future<Output = Result<Response<T>, Status>>,
 {
     let attempt = |member| {
@@ -78,7 +82,7 @@ where
 }
 
 /// Compacts, and waits until one member has found all that it must purge.
-pub async fn compact(members: &[Client], revision: i64) {
+pub(super) async fn compact(members: &[Client], revision: i64) {
     let ask = |mut member: Client| async move {
         member.kv.compact(pb::CompactionRequest { revision, physical: true }).await
     };
@@ -86,7 +90,7 @@ pub async fn compact(members: &[Client], revision: i64) {
 }
 
 /// Makes a member bring all that it has applied into its tree file.
-pub async fn defragment(member: &Client) {
+pub(super) async fn defragment(member: &Client) {
     let ask =
         |mut member: Client| async move { member.maintenance.defragment(pb::DefragmentRequest {}).await };
     accepted("a defragmentation", std::slice::from_ref(member), ask).await;

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use cairn_tests::scale;
 
-pub const MB: u64 = 1_000_000;
+pub(super) const MB: u64 = 1_000_000;
 
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub(super) struct Settings {
     /// `CAIRN_LARGE_STORE_MB`: the size of each member's store after the fill.
     pub store_bytes: u64,
     /// `CAIRN_LARGE_MEMORY_MB`: the memory of all members together, with their page cache. 0 sets no limit.
@@ -30,7 +30,7 @@ pub struct Settings {
 
 impl Settings {
     /// Returns `tiny` in CI. In a full run it returns `full`, as far as no variable replaces it.
-    pub fn choose(tiny: Settings, full: Settings) -> Settings {
+    pub(super) fn choose(tiny: Settings, full: Settings) -> Settings {
         if !scale::is_full() {
             return tiny;
         }
@@ -49,13 +49,13 @@ impl Settings {
     }
 
     /// Returns the longest time that a step may take.
-    pub fn longest_step(&self) -> Duration {
+    pub(super) fn longest_step(&self) -> Duration {
         self.steady + self.step_timeout
     }
 }
 
 /// `CAIRN_LARGE_SAMPLES`: a file of real objects, from which `cairn-bench` makes the values.
-pub fn samples() -> Option<String> {
+pub(super) fn samples() -> Option<String> {
     if scale::is_full() { std::env::var("CAIRN_LARGE_SAMPLES").ok() } else { None }
 }
 

@@ -22,7 +22,7 @@ use crate::large::requests::POLL_INTERVAL;
 /// The line with which `cairn-bench kubernetes` begins to measure.
 const LOAD_STARTED: &str = "load: started";
 
-pub struct ToolProcess {
+pub(super) struct ToolProcess {
     child: ChildGuard,
     output: File,
     has_started: Arc<AtomicBool>,
@@ -30,7 +30,7 @@ pub struct ToolProcess {
 
 impl ToolProcess {
     /// Starts a tool, and prints its standard error as progress.
-    pub fn spawn(command: &mut Command) -> ToolProcess {
+    pub(super) fn spawn(command: &mut Command) -> ToolProcess {
         let output = tempfile::tempfile().expect("a temporary file");
         command.stdin(Stdio::null()).stdout(output.try_clone().expect("a handle")).stderr(Stdio::piped());
         let mut child = ChildGuard::spawn(command);
@@ -46,12 +46,12 @@ impl ToolProcess {
         ToolProcess { child, output, has_started }
     }
 
-    pub fn exit_status(&mut self) -> Option<ExitStatus> {
+    pub(super) fn exit_status(&mut self) -> Option<ExitStatus> {
         self.child.status()
     }
 
     /// Waits until the load of Kubernetes has made its objects and its lists.
-    pub async fn wait_for_load(&mut self) {
+    pub(super) async fn wait_for_load(&mut self) {
         while !self.has_started.load(Relaxed) {
             assert_eq!(self.exit_status(), None, "the load has ended before it began");
             sleep(POLL_INTERVAL).await;
@@ -59,14 +59,14 @@ impl ToolProcess {
     }
 
     /// Tells the load of Kubernetes to end, check and report.
-    pub fn end_load(&mut self) {
+    pub(super) fn end_load(&mut self) {
         if self.exit_status().is_none() {
             self.child.signal(Signal::USR1);
         }
     }
 
     /// Waits for the end. Returns the exit status and the output, which is null if it is no JSON.
-    pub async fn wait(mut self) -> (ExitStatus, Value) {
+    pub(super) async fn wait(mut self) -> (ExitStatus, Value) {
         let status = loop {
             match self.exit_status() {
                 Some(status) => break status,

@@ -23,7 +23,7 @@ const PIECE_BYTES: usize = 64;
 const READ_BYTES: usize = 1 << 20;
 const MARKER_BYTE: u8 = 0xa7;
 /// A value that [`change_marker`] finds. It covers a whole piece wherever it lies, and is too short to be compressed.
-pub const MARKER: [u8; 2 * PIECE_BYTES] = [MARKER_BYTE; 2 * PIECE_BYTES];
+pub(super) const MARKER: [u8; 2 * PIECE_BYTES] = [MARKER_BYTE; 2 * PIECE_BYTES];
 /// The polynomial of CRC-32 (IEEE). Adding it to a message leaves the checksum as it is.
 const POLYNOMIAL: [u8; 5] = [0x41, 0x06, 0x71, 0xdb, 0x01];
 
@@ -34,7 +34,7 @@ fn open(member: &Server) -> File {
 
 /// Returns the revision of the newest checkpoint, less the number of changes that it lists. Single puts leave this as
 /// it is. It rises when a purge cuts the list, which is the last thing that a purge does.
-pub fn unlisted_revisions(member: &Server) -> i64 {
+pub(super) fn unlisted_revisions(member: &Server) -> i64 {
     let mut pages = [0; SLOT_PAGES.end * PAGE_BYTES];
     open(member).read_exact_at(&mut pages, 0).expect("the file has its slots");
     let number = |slot: &[u8], at: usize| i64::from_le_bytes(*slot[at..].first_chunk().expect("in the slot"));
@@ -46,7 +46,7 @@ pub fn unlisted_revisions(member: &Server) -> i64 {
 
 /// Changes five bytes of the last copy of [`MARKER`] in the file, and keeps the checksum of its page right. Returns
 /// their offset, or `None` if the file has no copy.
-pub fn change_marker(member: &Server) -> Option<u64> {
+pub(super) fn change_marker(member: &Server) -> Option<u64> {
     let file = open(member);
     let mut buffer = vec![0; READ_BYTES];
     let find = |read: u64| {

@@ -19,7 +19,7 @@ use cairn_tests::{cluster::RETRY, scale};
 const HUNG: Duration = Duration::from_secs(600);
 
 /// Runs a command to its end. Returns its exit status, and its output, followed by its errors if it failed.
-pub fn run(program: &Path, line: &str) -> (i32, String) {
+pub(super) fn run(program: &Path, line: &str) -> (i32, String) {
     let mut command = bounded_command(HUNG.as_secs() as u32);
     command.arg(program).args(line.split(' '));
     let output = command.output().expect("the program runs");
@@ -31,14 +31,14 @@ pub fn run(program: &Path, line: &str) -> (i32, String) {
 }
 
 #[track_caller]
-pub fn must(program: &Path, line: &str) -> String {
+pub(super) fn must(program: &Path, line: &str) -> String {
     let (status, said) = run(program, line);
     assert_eq!(status, 0, "{line}: {said}");
     said
 }
 
 #[track_caller]
-pub fn cairnctl(line: &str) -> String {
+pub(super) fn cairnctl(line: &str) -> String {
     let said = must(&tools::cairnctl(), line);
     println!("$ cairnctl {line}\n{said}");
     said
@@ -46,7 +46,7 @@ pub fn cairnctl(line: &str) -> String {
 
 /// Runs `cairnctl`, which must fail with this status and these words.
 #[track_caller]
-pub fn refused(line: &str, status: i32, words: &str) {
+pub(super) fn refused(line: &str, status: i32, words: &str) {
     let ended = run(&tools::cairnctl(), line);
     println!("$ cairnctl {line}\n{}", ended.1);
     assert!(ended.0 == status && ended.1.contains(words), "{line}: {ended:?}");
@@ -54,7 +54,7 @@ pub fn refused(line: &str, status: i32, words: &str) {
 
 /// Runs the real `etcdctl` as root. It ignores the user while authentication is off.
 #[track_caller]
-pub fn etcdctl(server: &Server, line: &str) -> String {
+pub(super) fn etcdctl(server: &Server, line: &str) -> String {
     let program = tools::etcd().expect("the test has checked it").etcdctl;
     must(
         &program,
@@ -66,13 +66,13 @@ pub fn etcdctl(server: &Server, line: &str) -> String {
 }
 
 /// A `cairnctl` that runs beside the test. Dropping it sends SIGKILL.
-pub struct Running {
+pub(super) struct Running {
     child: ChildGuard,
     lines: mpsc::Receiver<String>,
 }
 
 impl Running {
-    pub fn start(line: &str) -> Running {
+    pub(super) fn start(line: &str) -> Running {
         println!("$ cairnctl {line} &");
         let mut command = Command::new(tools::cairnctl());
         let mut child =
@@ -82,7 +82,7 @@ impl Running {
 
     /// Waits for the next line with these words.
     #[track_caller]
-    pub fn says(&self, words: &str) -> String {
+    pub(super) fn says(&self, words: &str) -> String {
         let deadline = Instant::now() + HUNG;
         while let Ok(line) = self.lines.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
             println!("{line}");
@@ -93,12 +93,12 @@ impl Running {
         panic!("cairnctl did not say {words:?}");
     }
 
-    pub fn succeeds(mut self) {
+    pub(super) fn succeeds(mut self) {
         assert!(self.child.wait().expect("our child").success());
     }
 }
 
-pub async fn until(what: &str, holds: impl AsyncFn() -> bool) {
+pub(super) async fn until(what: &str, holds: impl AsyncFn() -> bool) {
     let begin = Instant::now();
     while !holds().await {
         assert!(begin.elapsed() < HUNG, "waited for {HUNG:?} until {what}");
@@ -107,7 +107,7 @@ pub async fn until(what: &str, holds: impl AsyncFn() -> bool) {
 }
 
 /// Returns the versions of etcd to try: 3.5.1, in full runs 3.6.17 and 3.7.4, and those in `ETCD_OTHER_BINS`.
-pub fn etcds(etcd: &Etcd) -> Vec<Program> {
+pub(super) fn etcds(etcd: &Etcd) -> Vec<Program> {
     let mut paths = vec![etcd.etcd.clone()];
     if scale::is_full() {
         paths.extend(tools::etcd_3_6());
@@ -121,26 +121,26 @@ pub fn etcds(etcd: &Etcd) -> Vec<Program> {
 }
 
 /// Returns the flags that make the data directory of an idle server.
-pub fn into(server: &Server) -> String {
+pub(super) fn into(server: &Server) -> String {
     let dir = server.data_dir().display().to_string();
     let peer = server.peer_url();
     format!("--data-dir={dir} --name=test --initial-cluster=test={peer} --initial-advertise-peer-urls={peer}")
 }
 
-pub async fn revision(client: &Client) -> i64 {
+pub(super) async fn revision(client: &Client) -> i64 {
     let read = pb::RangeRequest { key: "k".into(), ..Default::default() };
     let response = accepted(async || client.kv.clone().range(read.clone()).await).await;
     response.into_inner().header.expect("a header").revision
 }
 
-pub fn put(key: String, bytes: usize, lease: i64) -> pb::PutRequest {
+pub(super) fn put(key: String, bytes: usize, lease: i64) -> pb::PutRequest {
     let mut value = key.repeat(bytes / key.len() + 1);
     value.truncate(bytes);
     pb::PutRequest { key: key.into(), value: value.into(), lease, ..Default::default() }
 }
 
 /// Writes the keys with these numbers, a hundred in each revision.
-pub async fn write(client: &Client, keys: std::ops::Range<usize>, bytes: usize, lease: i64) {
+pub(super) async fn write(client: &Client, keys: std::ops::Range<usize>, bytes: usize, lease: i64) {
     for first in keys.clone().step_by(100) {
         let puts = (first..keys.end.min(first + 100))
             .map(|n| Request::RequestPut(put(format!("k{n:07}"), bytes, lease)));
@@ -149,7 +149,7 @@ pub async fn write(client: &Client, keys: std::ops::Range<usize>, bytes: usize, 
 }
 
 /// Makes `keys` keys, with history before and after a compaction, and leases.
-pub async fn fill(server: &Server, keys: usize) {
+pub(super) async fn fill(server: &Server, keys: usize) {
     let mut client = server.client().await;
     for (id, ttl) in [(1, 3_000), (2, 4_000), (3, 5_000), (4, 6_000)] {
         client.lease.lease_grant(pb::LeaseGrantRequest { id, ttl }).await.expect("a lease");
@@ -165,14 +165,14 @@ pub async fn fill(server: &Server, keys: usize) {
 }
 
 /// Makes users and roles, and switches authentication on.
-pub fn protect(server: &Server) {
+pub(super) fn protect(server: &Server) {
     let lines = "user add root:secret; user grant-role root root; role add reader; role grant-permission reader read k l; \
                  user add ann:first; user grant-role ann reader; user add robot --no-password; auth enable";
     lines.split("; ").for_each(|line| drop(etcdctl(server, line)));
 }
 
 /// Returns the id of the cluster, that of the server, and all members.
-pub async fn members(server: &Server) -> (u64, u64, Vec<pb::Member>) {
+pub(super) async fn members(server: &Server) -> (u64, u64, Vec<pb::Member>) {
     let mut list = etcdctl(server, "member list -w fields").lines().map(str::to_owned).collect::<Vec<_>>();
     list.retain(|line| line.starts_with("\"ClusterID") || line.starts_with("\"MemberID"));
     let id = |line: &str| line.rsplit(' ').next().and_then(|id| id.parse().ok()).expect("an id");
@@ -185,14 +185,14 @@ pub async fn members(server: &Server) -> (u64, u64, Vec<pb::Member>) {
 }
 
 /// Adds a member as kubeadm does: as a learner that is then promoted.
-pub async fn join(servers: &mut Vec<Server>, program: &Program) {
+pub(super) async fn join(servers: &mut Vec<Server>, program: &Program) {
     let promote = pb::MemberPromoteRequest { id: add_learner(servers, program).await };
     let cluster = servers[0].client().await.cluster;
     accepted(async || cluster.clone().member_promote(promote).await).await;
 }
 
 /// Adds a learner, starts it, and returns its ID.
-pub async fn add_learner(servers: &mut Vec<Server>, program: &Program) -> u64 {
+pub(super) async fn add_learner(servers: &mut Vec<Server>, program: &Program) -> u64 {
     let mut new = Server::idle(program.clone());
     let cluster = servers[0].client().await.cluster;
     let add = pb::MemberAddRequest { peer_urls: vec![new.peer_url()], is_learner: true };
@@ -212,7 +212,7 @@ pub async fn add_learner(servers: &mut Vec<Server>, program: &Program) -> u64 {
 }
 
 /// Stops all members of Cairn, and starts etcd on the directories that `migrate to-etcd` has made in `dirs`.
-pub async fn swap_back(servers: &mut [Server], dirs: &Path, etcd: &Program) {
+pub(super) async fn swap_back(servers: &mut [Server], dirs: &Path, etcd: &Program) {
     for (at, server) in servers.iter_mut().enumerate() {
         server.kill();
         std::fs::remove_dir_all(server.data_dir()).expect("ours");
@@ -227,10 +227,10 @@ pub async fn swap_back(servers: &mut [Server], dirs: &Path, etcd: &Program) {
 
 /// Everything that clients can read from a server.
 #[derive(PartialEq)]
-pub struct Content(Vec<String>);
+pub(super) struct Content(Vec<String>);
 
 impl Content {
-    pub fn of(server: &Server) -> Content {
+    pub(super) fn of(server: &Server) -> Content {
         let ask = |line: &str| etcdctl(server, line).lines().map(str::to_owned).collect::<Vec<_>>();
         let mut lines = ask("get ! --from-key -w fields");
         lines.retain(|line| {
@@ -253,7 +253,7 @@ impl Content {
     }
 
     #[track_caller]
-    pub fn is_served_by(&self, server: &Server) {
+    pub(super) fn is_served_by(&self, server: &Server) {
         let Content(found) = Content::of(server);
         assert_eq!(self.0.iter().zip(&found).find(|(wanted, found)| wanted != found), None);
         assert_eq!(found.len(), self.0.len());

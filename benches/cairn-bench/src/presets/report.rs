@@ -166,7 +166,7 @@ pub(crate) fn ratio_goals(rows: &[MetricLayout], [left, right]: &[MetricRounds; 
 
 /// Returns a table with its goals below it.
 #[cfg(test)]
-pub fn render(table: &TextTable, goals: &[Goal]) -> String {
+pub(super) fn render(table: &TextTable, goals: &[Goal]) -> String {
     goals.iter().fold(table.to_string(), |text, goal| format!("{text}{goal}\n"))
 }
 

@@ -10,7 +10,7 @@
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
-pub struct Counting;
+pub(crate) struct Counting;
 
 thread_local! {
     static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
@@ -21,7 +21,7 @@ thread_local! {
 }
 
 /// Runs `work`, and also returns by how much it raised this thread's memory at most.
-pub fn with_peak_bytes<T>(work: impl FnOnce() -> T) -> (T, isize) {
+pub(crate) fn with_peak_bytes<T>(work: impl FnOnce() -> T) -> (T, isize) {
     LIVE_BYTES.set(0);
     PEAK_BYTES.set(0);
     let result = work();
@@ -29,12 +29,12 @@ pub fn with_peak_bytes<T>(work: impl FnOnce() -> T) -> (T, isize) {
 }
 
 /// Returns the number of this thread's allocations so far. Growing a block in place counts too.
-pub fn allocations() -> u64 {
+pub(crate) fn allocations() -> u64 {
     ALLOCATIONS.with(Cell::get)
 }
 
 /// Returns the most bytes that this thread requested in one call since the last call of this function.
-pub fn take_largest() -> usize {
+pub(crate) fn take_largest() -> usize {
     LARGEST.with(|largest| largest.replace(0))
 }
 

@@ -13,16 +13,16 @@ use cairn_engine::wal::{Entry, LogBase, Record, Wal, WalOptions};
 use cairn_engine::{Db, InstallId, LogSize, Options};
 use cairn_mvcc::{KeyRange, PurgeBudget, PurgeProgress, PutOp, RangeEnd, RangeOp, SCHEMA, Store};
 
-pub const KEY_BYTES: usize = 32;
-pub const VALUE_BYTES: usize = 512;
+pub(crate) const KEY_BYTES: usize = 32;
+pub(crate) const VALUE_BYTES: usize = 512;
 /// The number of puts that share a sync.
-pub const GROUP: u64 = 100;
+pub(crate) const GROUP: u64 = 100;
 /// The bytes of a put's log entry besides the key and value.
 const ENVELOPE_BYTES: usize = 24;
 
 const INSTALL: InstallId = InstallId(5);
 
-pub struct Member {
+pub(crate) struct Member {
     pub db: Db,
     pub store: Store,
     wal: Wal,
@@ -31,18 +31,18 @@ pub struct Member {
     log_size: LogSize,
 }
 
-pub fn key(n: u64) -> Bytes {
+pub(crate) fn key(n: u64) -> Bytes {
     let mut key = format!("/registry/{n:0width$x}", width = KEY_BYTES - 10).into_bytes();
     key.truncate(KEY_BYTES);
     key.into()
 }
 
 /// Returns the `n`th of a fixed series of numbers that look random.
-pub fn scatter(n: u64) -> u64 {
+pub(crate) fn scatter(n: u64) -> u64 {
     cairn_engine::random::mix(n)
 }
 
-pub fn options(vfs: &Arc<dyn Vfs>) -> Options {
+pub(crate) fn options(vfs: &Arc<dyn Vfs>) -> Options {
     let mut options = Options::default();
     // valgrind provides only this many addresses.
     options.map_reserve = 1 << 32;
@@ -52,13 +52,13 @@ pub fn options(vfs: &Arc<dyn Vfs>) -> Options {
 }
 
 impl Member {
-    pub fn new(vfs: &Arc<dyn Vfs>, dir: &Path) -> Member {
+    pub(crate) fn new(vfs: &Arc<dyn Vfs>, dir: &Path) -> Member {
         let mut log = WalOptions::new(Arc::clone(vfs), 1, 7);
         (log.first_segment_bytes, log.segment_bytes) = (1 << 20, 1 << 20);
         Member::with(dir, options(vfs), log)
     }
 
-    pub fn with(dir: &Path, options: Options, log: WalOptions) -> Member {
+    pub(crate) fn with(dir: &Path, options: Options, log: WalOptions) -> Member {
         let base = LogBase { index: 0, term: 0, install: INSTALL };
         let wal = Wal::create(&dir.join("wal"), log, base).expect("a new log");
         let db = Db::create(dir, SCHEMA, INSTALL, options).expect("a new store");
@@ -67,7 +67,7 @@ impl Member {
     }
 
     /// Puts these keys as one group: first makes them durable in the log, then applies them.
-    pub fn put(&mut self, keys: impl Iterator<Item = u64>) {
+    pub(crate) fn put(&mut self, keys: impl Iterator<Item = u64>) {
         let puts: Vec<PutOp> = keys
             .map(|n| {
                 let value = Bytes::from(vec![n as u8; VALUE_BYTES]);
@@ -88,7 +88,7 @@ impl Member {
     }
 
     /// Applies puts that are already in the log.
-    pub fn apply(&mut self, puts: &[PutOp]) {
+    pub(crate) fn apply(&mut self, puts: &[PutOp]) {
         let mut batch = self.store.batch().expect("begins");
         for put in puts {
             batch.put(put, &|_| true).expect("applies");
@@ -97,14 +97,14 @@ impl Member {
     }
 
     /// Makes a checkpoint if one is due, and then removes old files of the log.
-    pub fn upkeep(&mut self) {
+    pub(crate) fn upkeep(&mut self) {
         if self.db.checkpoint_due(self.now_ms).is_some() {
             self.checkpoint();
         }
     }
 
     /// Lets `ms` pass, and then looks after the files as the daemon's checkpointer does.
-    pub fn tend(&mut self, ms: u64) {
+    pub(crate) fn tend(&mut self, ms: u64) {
         self.now_ms += ms;
         while self.wal.prepare_spare(Budget::UNBOUNDED).expect("prepares") == Progress::More {}
         let for_log = self.log_size.adjust(&self.db, &self.wal, self.now_ms).expect("looks");
@@ -115,19 +115,19 @@ impl Member {
         }
     }
 
-    pub fn checkpoint(&self) {
+    pub(crate) fn checkpoint(&self) {
         self.db.checkpoint().expect("makes a checkpoint");
         self.wal.release(self.db.log_floor()).expect("lets segments go");
         while self.wal.prepare_spare(Budget::UNBOUNDED).expect("prepares") == Progress::More {}
     }
 
     /// Compacts at the current revision, and purges everything that this makes unreadable.
-    pub fn compact(&mut self) {
+    pub(crate) fn compact(&mut self) {
         self.compact_beside(|_| {});
     }
 
     /// As [`Member::compact`], and calls `write` before each checkpoint.
-    pub fn compact_beside(&mut self, mut write: impl FnMut(&mut Member)) {
+    pub(crate) fn compact_beside(&mut self, mut write: impl FnMut(&mut Member)) {
         let mut batch = self.store.batch().expect("begins");
         batch.compact(batch.revision()).expect("is new");
         batch.commit(self.applied, 1).expect("commits");
@@ -147,6 +147,6 @@ impl Member {
 }
 
 /// Returns a range op for one key.
-pub fn get(n: u64) -> RangeOp {
+pub(crate) fn get(n: u64) -> RangeOp {
     RangeOp::new(KeyRange { key: key(n), end: RangeEnd::Single })
 }

@@ -12,7 +12,7 @@ use crate::model::Model;
 use crate::program::Program;
 use crate::world::World;
 
-pub const MODEL: Target = Target {
+pub(crate) const MODEL: Target = Target {
     name: "index-model",
     run,
     fix: |_| {},

@@ -14,7 +14,7 @@ use crate::model::{Answer, Model, name, ranged};
 use crate::program::Program;
 use crate::world::World;
 
-pub const MODEL: Target = Target {
+pub(crate) const MODEL: Target = Target {
     name: "mvcc-model",
     run,
     fix: |_| {},

@@ -6,7 +6,7 @@ use cairn_etcd::log::{EtcdEntry, HardState, LogOwner};
 use prost::Message;
 
 #[derive(Clone, PartialEq, Message)]
-pub struct Record {
+pub(crate) struct Record {
     #[prost(int64, required, tag = "1")]
     pub kind: i64,
     #[prost(uint32, required, tag = "2")]
@@ -16,15 +16,15 @@ pub struct Record {
 }
 
 /// Returns the records with which each segment begins.
-pub fn head() -> Vec<Record> {
+pub(crate) fn head() -> Vec<Record> {
     vec![record(4, &()), record(1, &LogOwner { member_id: 7, cluster_id: 8 })]
 }
 
-pub fn entry(index: u64, term: u64, data: Bytes) -> Record {
+pub(crate) fn entry(index: u64, term: u64, data: Bytes) -> Record {
     record(2, &EtcdEntry { kind: 0, term, index, data })
 }
 
-pub fn commit(commit: u64) -> Record {
+pub(crate) fn commit(commit: u64) -> Record {
     record(3, &HardState { term: 2, commit })
 }
 
@@ -33,7 +33,7 @@ fn record(kind: i64, message: &impl Message) -> Record {
 }
 
 /// Frames the records, and continues the running `checksum`.
-pub fn segment(records: Vec<Record>, checksum: &mut u32) -> Vec<u8> {
+pub(crate) fn segment(records: Vec<Record>, checksum: &mut u32) -> Vec<u8> {
     let mut out = Vec::new();
     for record in records {
         *checksum = crc32c::crc32c_append(*checksum, &record.data);

@@ -35,7 +35,7 @@ struct Model {
     up: usize,
 }
 
-pub fn samples() -> Vec<Vec<u8>> {
+pub(crate) fn samples() -> Vec<Vec<u8>> {
     let sample = |seed| {
         let mut steps = vec![0; 3 * STEPS_MAX];
         SplitMix::new(seed).fill(&mut steps);
@@ -45,7 +45,7 @@ pub fn samples() -> Vec<Vec<u8>> {
 }
 
 /// Three bytes are a step. Returns false if the input ends inside one.
-pub fn run(input: &[u8]) -> bool {
+pub(crate) fn run(input: &[u8]) -> bool {
     let (client, streams, up) = (Client::usual(), BTreeMap::new(), CONNECTION_WINDOW_BYTES);
     let mut model = Model { client, streams, next_id: 1, first_window: 65_535, down: 65_535, up };
     let (steps, rest) = input.as_chunks();

@@ -144,7 +144,7 @@ fn silent(api: &Arc<ApiState>, requires_leader: bool) -> impl Stream<Item = Resu
 #[tokio::test(start_paused = true)]
 async fn an_open_stream_that_asked_for_a_leader_ends_after_three_checks_without_one() {
     let api = api_state();
-    let election = Duration::from_millis(api.config.election_ms);
+    let election = Duration::from_millis(api.options().election_ms);
     let leads = Arc::new(AtomicBool::new(true));
     let known = leads.clone();
     tokio::spawn(watch_leader(api.clone(), move || known.load(Ordering::Relaxed)));
@@ -175,7 +175,7 @@ async fn an_open_stream_that_asked_for_a_leader_ends_after_three_checks_without_
 #[tokio::test(start_paused = true)]
 async fn an_isolated_member_ends_such_a_stream_without_waiting_for_the_checks() {
     let api = api_state();
-    let moment = Duration::from_millis(api.config.election_ms) / 10;
+    let moment = Duration::from_millis(api.options().election_ms) / 10;
     let health = tokio::sync::watch::Sender::new(Health::Partitioned);
     tokio::spawn(watch_progress(api.clone(), health.subscribe()));
     let mut requiring = Box::pin(silent(&api, true));

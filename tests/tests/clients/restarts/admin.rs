@@ -27,7 +27,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 const WRITE_PAUSE: Duration = Duration::from_millis(20);
 
 /// The client of `root`.
-pub struct Admin {
+pub(super) struct Admin {
     members: Vec<Client>,
     token: RefCell<Option<AsciiMetadataValue>>,
     written: Cell<i64>,
@@ -36,7 +36,7 @@ pub struct Admin {
 impl Admin {
     /// Switches authentication on. The user `app` may use the sequence and the locks. All later requests go to
     /// `members`.
-    pub async fn enable_authentication(members: &[Server]) -> Result<Admin, Status> {
+    pub(super) async fn enable_authentication(members: &[Server]) -> Result<Admin, Status> {
         let mut auth = members[0].client().await.auth;
         for name in ["root", "app"] {
             let password = PASSWORD.into();
@@ -58,12 +58,12 @@ impl Admin {
     }
 
     /// Returns the last number that is known to be written.
-    pub fn written(&self) -> i64 {
+    pub(super) fn written(&self) -> i64 {
         self.written.get()
     }
 
     /// Writes 1, 2, 3 and so on until `stop` is set.
-    pub async fn write_sequence(&self, stop: &Cell<bool>) {
+    pub(super) async fn write_sequence(&self, stop: &Cell<bool>) {
         while !stop.get() {
             let next = self.written() + 1;
             let is_unwritten = pb::Compare {
@@ -82,7 +82,7 @@ impl Admin {
     }
 
     /// Writes until the logs of the members no longer hold what they have now.
-    pub async fn write_past_the_log(&self) {
+    pub(super) async fn write_past_the_log(&self) {
         const LARGE_PUTS: usize = 8;
         // A leader sends 512 messages to a silent follower. The first round exceeds them, so that whole segments of
         // the log follow the first entry that was not sent.
@@ -101,7 +101,7 @@ impl Admin {
     }
 
     /// Returns the keys of a lock. The first one owns it.
-    pub async fn lock_keys(&self, lock: &str) -> Vec<KeyValue> {
+    pub(super) async fn lock_keys(&self, lock: &str) -> Vec<KeyValue> {
         let key = format!("election/{lock}/").into();
         let range_end = format!("election/{lock}0").into();
         let range = pb::RangeRequest { key, range_end, ..Default::default() };
@@ -111,7 +111,7 @@ impl Admin {
     }
 
     /// Returns Raft's term, and the seconds that a lease has left. They are negative if it is gone.
-    pub async fn time_to_live(&self, id: i64) -> (u64, i64) {
+    pub(super) async fn time_to_live(&self, id: i64) -> (u64, i64) {
         let query = pb::LeaseTimeToLiveRequest { id, keys: false };
         let lease = self
             .call(query, async |mut client, request| client.lease.lease_time_to_live(request).await)

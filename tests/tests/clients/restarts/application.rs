@@ -17,13 +17,13 @@ use tempfile::TempDir;
 const LOG_LINES_MAX: usize = 12;
 
 /// A client library, with the command that runs its program.
-pub struct Library {
+pub(super) struct Library {
     pub name: &'static str,
     pub command: (PathBuf, Vec<String>),
 }
 
 /// A process with a watcher, a lock holder and a lock waiter.
-pub struct Application {
+pub(super) struct Application {
     pub library: &'static str,
     /// The number of members whose addresses it has.
     pub endpoints: usize,
@@ -33,7 +33,7 @@ pub struct Application {
 }
 
 impl Application {
-    pub fn start(library: &Library, endpoints: &[String], lock: String) -> Application {
+    pub(super) fn start(library: &Library, endpoints: &[String], lock: String) -> Application {
         let dir = tempfile::tempdir().expect("a directory for the output");
         let file = |name| File::create(dir.path().join(name)).expect("a file for the output");
         let (program, args) = &library.command;
@@ -44,22 +44,22 @@ impl Application {
         Application { library: library.name, endpoints: endpoints.len(), lock, process, dir }
     }
 
-    pub fn order(&self, order: &str) {
+    pub(super) fn order(&self, order: &str) {
         let mut input = self.process.stdin.as_ref().expect("the input is a pipe");
         writeln!(input, "{order}").unwrap_or_else(|error| panic!("{self} has exited: {error}"));
     }
 
-    pub fn has_printed(&self, line: &str) -> bool {
+    pub(super) fn has_printed(&self, line: &str) -> bool {
         self.lines_after(line).iter().any(String::is_empty)
     }
 
     /// Returns the error with which a role has ended for good.
-    pub fn end_of(&self, role: &str) -> Option<String> {
+    pub(super) fn end_of(&self, role: &str) -> Option<String> {
         self.lines_after(&format!("{role} ended ")).into_iter().next()
     }
 
     /// Returns the numbers that a watching role has seen, in its order.
-    pub fn seen_by(&self, role: &str) -> Vec<i64> {
+    pub(super) fn seen_by(&self, role: &str) -> Vec<i64> {
         let numbers = self.lines_after(&format!("{role} saw "));
         numbers.iter().map(|number| number.parse().expect("the sequence has numbers")).collect()
     }

@@ -29,7 +29,7 @@ const INSTALLED: &str = "applied snapshot";
 const POLL: Duration = Duration::from_millis(100);
 
 /// What became of one role of one application.
-pub struct Outcome {
+pub(super) struct Outcome {
     pub library: &'static str,
     pub endpoints: usize,
     pub role: &'static str,
@@ -44,7 +44,7 @@ struct Scenario<'a> {
 
 /// Runs all steps. Returns the outcomes, ordered by application. `log_hold` is the time for which the server keeps
 /// its whole log after it has sent a snapshot, which a restarted member may need too.
-pub async fn run(program: Program, log_hold: Duration, libraries: &[Library]) -> Vec<Outcome> {
+pub(super) async fn run(program: Program, log_hold: Duration, libraries: &[Library]) -> Vec<Outcome> {
     let program = FLAGS.into_iter().fold(program, Program::arg);
     let mut members: Vec<Server> = (0..MEMBERS).map(|_| Server::idle(program.clone())).collect();
     Server::found_cluster(&mut members).await;

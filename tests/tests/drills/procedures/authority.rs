@@ -15,7 +15,7 @@ use crate::drills::drill::{Drill, LONG_TIMEOUTS, finish, start};
 use crate::drills::operator::Step;
 use crate::drills::record::{Operation, Put};
 
-pub async fn change_authority(drill: &mut Drill) {
+pub(super) async fn change_authority(drill: &mut Drill) {
     make_authority(drill, "certs").await;
     let mut members = drill.new_members(&drill.cairn_program());
     let secure_urls = secure(drill, &mut members);

@@ -14,9 +14,9 @@ use crate::drills::drill::{Changes, Drill, abort, restore_flags, start};
 use crate::drills::operator::Step;
 use crate::drills::plan::Trouble;
 
-pub const BUMP: i64 = 1_000_000_000;
+pub(super) const BUMP: i64 = 1_000_000_000;
 
-pub async fn over_the_network(drill: &mut Drill) {
+pub(super) async fn over_the_network(drill: &mut Drill) {
     let mut old = drill.cluster_with_history(&drill.cairn_program()).await;
     let backup = format!("{} backup backups --keep=1", drill.access(&old));
     drill.run(Step::cairnctl(&backup), &mut old).await;
@@ -60,7 +60,7 @@ fn backups(drill: &Drill) -> Vec<PathBuf> {
 }
 
 /// Makes the directory of each member with a command of `cairnctl`, and starts them. Returns the bump of the revision.
-pub async fn restore(drill: &mut Drill, members: &mut [Server], command: &str) -> i64 {
+pub(super) async fn restore(drill: &mut Drill, members: &mut [Server], command: &str) -> i64 {
     let bump = if drill.rng.random_ratio(1, 4) { BUMP } else { 0 };
     let flags = if bump == 0 { String::new() } else { format!("--bump-revision={bump} --mark-compacted") };
     for index in 0..members.len() {
@@ -71,7 +71,7 @@ pub async fn restore(drill: &mut Drill, members: &mut [Server], command: &str) -
     bump
 }
 
-pub async fn from_files(drill: &mut Drill) {
+pub(super) async fn from_files(drill: &mut Drill) {
     let mut old = drill.cluster_with_history(&drill.cairn_program()).await;
     // The backup has what its member knows to be committed. This comparison makes every member know it.
     drill.compare(&old, drill.workload.count(), Changes::default()).await;

@@ -22,7 +22,7 @@ use crate::drills::session::Session;
 
 const OPERATIONS_AFTER_DATABASE: usize = 30;
 
-pub async fn from_live(drill: &mut Drill) {
+pub(super) async fn from_live(drill: &mut Drill) {
     let mut members = drill.cluster_with_history(&drill.etcd_program()).await;
     let mut target = drill.new_members(&drill.cairn_program());
     start(&mut target).await;
@@ -63,7 +63,7 @@ pub async fn from_live(drill: &mut Drill) {
     drill.verify(&target).await;
 }
 
-pub async fn from_data_dir(drill: &mut Drill) {
+pub(super) async fn from_data_dir(drill: &mut Drill) {
     let mut old = drill.cluster_with_history(&drill.etcd_program()).await;
     let databases = save_sound_databases(drill, &old).await;
     if drill.plan.size != Size::Empty {
@@ -121,7 +121,7 @@ async fn raise_term(member: &mut Server, election_timeout: Duration) {
     member.kill();
 }
 
-pub async fn from_snapshot(drill: &mut Drill) {
+pub(super) async fn from_snapshot(drill: &mut Drill) {
     let mut old = drill.cluster_with_history(&drill.etcd_program()).await;
     finish(drill.start_writer(&old)).await;
     // A member of etcd sends what it has, even if it is behind. This comparison waits until none is.
@@ -155,14 +155,14 @@ async fn restore_with_etcdutl(drill: &mut Drill, members: &mut [Server], file: &
     drill.start_restored(members).await;
 }
 
-pub async fn back_to_etcd(drill: &mut Drill) {
+pub(super) async fn back_to_etcd(drill: &mut Drill) {
     let mut members = drill.cluster_with_history(&drill.cairn_program()).await;
     finish(drill.start_writer(&members)).await;
     back_to_etcd_from(drill, &mut members).await;
 }
 
 /// Moves a cluster to etcd, which then compacts, deletes half, defragments and restarts.
-pub async fn back_to_etcd_from(drill: &mut Drill, members: &mut [Server]) {
+pub(crate) async fn back_to_etcd_from(drill: &mut Drill, members: &mut [Server]) {
     if drill.plan.trouble == Trouble::WrongMember {
         drill.trouble_reached = true;
         drill.leave_behind(members, 0).await;

@@ -16,10 +16,10 @@ mod upgrade;
 use crate::drills::drill::Drill;
 use crate::drills::plan::Procedure;
 
-pub use migrate::back_to_etcd_from;
-pub use recover::recover_lost_quorum;
+pub(super) use migrate::back_to_etcd_from;
+pub(super) use recover::recover_lost_quorum;
 
-pub async fn play(drill: &mut Drill) {
+pub(super) async fn play(drill: &mut Drill) {
     match drill.plan.procedure {
         Procedure::Backup => backup::over_the_network(drill).await,
         Procedure::FileBackup => backup::from_files(drill).await,

@@ -15,7 +15,7 @@ use crate::drills::operator::Step;
 use crate::drills::plan::{Size, Trouble};
 
 /// Returns the members of the new cluster.
-pub async fn recover_lost_quorum(drill: &mut Drill) -> Vec<Server> {
+pub(crate) async fn recover_lost_quorum(drill: &mut Drill) -> Vec<Server> {
     let mut old = drill.cluster_with_history(&drill.cairn_program()).await;
     drill.compare(&old, drill.workload.count(), Changes::default()).await;
     let everywhere = drill.workload.count();
@@ -58,7 +58,7 @@ fn revision_before_loss(report: &str) -> Option<i64> {
     Some(rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().expect("a revision"))
 }
 
-pub async fn reset_root_password(drill: &mut Drill) {
+pub(super) async fn reset_root_password(drill: &mut Drill) {
     const NEW_PASSWORD: &str = "a new secret";
     let mut old = drill.cluster_with_history(&drill.cairn_program()).await;
     if drill.plan.trouble == Trouble::Frozen {

@@ -17,7 +17,7 @@ use crate::drills::session::{Session, rpc};
 /// The flags that only the command knows. The drill chooses the addresses to listen on.
 const JOIN_FLAGS: [&str; 3] = ["--name=", "--initial-cluster=", "--initial-cluster-state="];
 
-pub async fn replace_member(drill: &mut Drill) {
+pub(super) async fn replace_member(drill: &mut Drill) {
     let mut members = drill.cluster_with_history(&drill.cairn_program()).await;
     let writer = drill.start_writer(&members[..2]);
     let access = drill.access(&members);

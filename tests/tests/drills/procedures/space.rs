@@ -19,7 +19,7 @@ use crate::drills::workload::{FOLDERS, KEY_PREFIX, VALUE_BYTES_MAX};
 
 const MIB: usize = 1 << 20;
 
-pub async fn full_quota(drill: &mut Drill) {
+pub(super) async fn full_quota(drill: &mut Drill) {
     let quota = drill.plan.size.footprint_bytes() + 16 * MIB;
     let program = drill.cairn_program().arg(format!("--quota-backend-bytes={quota}"));
     let mut members = drill.cluster_with_history(&program).await;
@@ -27,7 +27,7 @@ pub async fn full_quota(drill: &mut Drill) {
     restart_and_free_space(drill, &mut members).await;
 }
 
-pub async fn full_disk(drill: &mut Drill) {
+pub(super) async fn full_disk(drill: &mut Drill) {
     // The log and the store each hold a write for some time.
     let disk_mib = 3 * drill.plan.size.footprint_bytes() / MIB + drill.rng.random_range(32..100);
     let file_system = drill.plan.surroundings.file_system;
@@ -86,7 +86,7 @@ async fn restart_and_free_space(drill: &mut Drill, members: &mut [Server]) {
 }
 
 /// Compacts, deletes the keys of `folders` folders, compacts again, and defragments.
-pub async fn free_space(drill: &mut Drill, members: &mut [Server], folders: u32) {
+pub(super) async fn free_space(drill: &mut Drill, members: &mut [Server], folders: u32) {
     let access = drill.access(&*members);
     compact(drill, members).await;
     for folder in 0..folders {

@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use crate::drills::drill::{Drill, finish, program};
 use crate::drills::plan::Trouble;
 
-pub async fn there_and_back(drill: &mut Drill) {
+pub(super) async fn there_and_back(drill: &mut Drill) {
     let Some(released) = tools::fixture("last-release") else { return };
     let mut members = drill.cluster_with_history(&program(released.clone())).await;
     for build in [tools::cairn(), released] {

@@ -13,10 +13,10 @@ use cairn_tests::cluster::HUNG;
 use parking_lot::Mutex;
 
 /// The password of every user.
-pub const PASSWORD: &str = "secret";
+pub(super) const PASSWORD: &str = "secret";
 
 /// How often to repeat a request that a member refuses because another try has just changed a user.
-pub const REPEATS_MAX: usize = 100;
+pub(super) const REPEATS_MAX: usize = 100;
 
 /// Sends a request with the given fields. Returns the response or the refusal.
 macro_rules! ask {
@@ -42,22 +42,22 @@ macro_rules! must {
 }
 
 #[derive(Clone)]
-pub struct Admin {
+pub(super) struct Admin {
     pub client: Client,
     token: Arc<Mutex<Option<String>>>,
 }
 
 impl Admin {
-    pub fn new(client: Client) -> Admin {
+    pub(super) fn new(client: Client) -> Admin {
         Admin { client, token: Arc::default() }
     }
 
     /// Returns a client of another member that shares the token.
-    pub fn on(&self, client: Client) -> Admin {
+    pub(super) fn on(&self, client: Client) -> Admin {
         Admin { client, token: self.token.clone() }
     }
 
-    pub fn request<T>(&self, message: T) -> tonic::Request<T> {
+    pub(super) fn request<T>(&self, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
         request.set_timeout(HUNG);
         if let Some(token) = &*self.token.lock() {
@@ -67,7 +67,7 @@ impl Admin {
     }
 
     /// Logs in, or drops the token if authentication is off. Returns whether it is on.
-    pub async fn log_in(&self, user: &str) -> bool {
+    pub(super) async fn log_in(&self, user: &str) -> bool {
         *self.token.lock() = None;
         match ask!(
             self,
@@ -83,7 +83,7 @@ impl Admin {
         }
     }
 
-    pub async fn set_auth(&self, enabled: bool) {
+    pub(super) async fn set_auth(&self, enabled: bool) {
         match (self.log_in("root").await, enabled) {
             (false, true) => {
                 must!(self, auth.auth_enable, AuthEnableRequest {});
@@ -96,66 +96,66 @@ impl Admin {
         assert_eq!(self.log_in("root").await, enabled);
     }
 
-    pub async fn add_user(&self, name: &str) {
+    pub(super) async fn add_user(&self, name: &str) {
         must!(self, auth.user_add, AuthUserAddRequest { name: name.into(), password: PASSWORD.into() });
     }
 
-    pub async fn add_role(&self, name: &str) {
+    pub(super) async fn add_role(&self, name: &str) {
         must!(self, auth.role_add, AuthRoleAddRequest { name: name.into() });
     }
 
-    pub async fn grant_role(&self, user: &str, role: &str) {
+    pub(super) async fn grant_role(&self, user: &str, role: &str) {
         must!(self, auth.user_grant_role, AuthUserGrantRoleRequest { user: user.into(), role: role.into() });
     }
 
     /// Returns the roles of a user, or `None` if there is no such user.
-    pub async fn roles(&self, user: &str) -> Option<Vec<String>> {
+    pub(super) async fn roles(&self, user: &str) -> Option<Vec<String>> {
         found(ask!(self, auth.user_get, AuthUserGetRequest { name: user.into() })).map(|user| user.roles)
     }
 
     /// Returns the number of a role's permissions, or `None` if there is no such role.
-    pub async fn permissions(&self, role: &str) -> Option<usize> {
+    pub(super) async fn permissions(&self, role: &str) -> Option<usize> {
         found(ask!(self, auth.role_get, AuthRoleGetRequest { role: role.into() })).map(|role| role.perm.len())
     }
 
     /// Returns the revision of the write.
-    pub async fn put(&self, key: &str, value: &str) -> i64 {
+    pub(super) async fn put(&self, key: &str, value: &str) -> i64 {
         let put =
             must!(self, kv.put, PutRequest { key: key.to_owned().into(), value: value.to_owned().into() });
         put.header.expect("a header").revision
     }
 
-    pub async fn delete(&self, key: &str) {
+    pub(super) async fn delete(&self, key: &str) {
         must!(self, kv.delete_range, DeleteRangeRequest { key: key.to_owned().into() });
     }
 
-    pub async fn value(&self, key: &str) -> Option<String> {
+    pub(super) async fn value(&self, key: &str) -> Option<String> {
         let range = must!(self, kv.range, RangeRequest { key: key.to_owned().into() });
         range.kvs.first().map(|pair| String::from_utf8_lossy(&pair.value).into_owned())
     }
 
     /// Returns the first few pairs below `name/`.
-    pub async fn children(&self, name: &str) -> Vec<KeyValue> {
+    pub(super) async fn children(&self, name: &str) -> Vec<KeyValue> {
         let first = format!("{name}/");
         let end = format!("{name}0");
         must!(self, kv.range, RangeRequest { key: first.into(), range_end: end.into(), limit: 4 }).kvs
     }
 
-    pub async fn grant_lease(&self, ttl_s: i64) -> i64 {
+    pub(super) async fn grant_lease(&self, ttl_s: i64) -> i64 {
         must!(self, lease.lease_grant, LeaseGrantRequest { ttl: ttl_s }).id
     }
 
     /// Returns the seconds that a lease has left, or -1 if it is gone.
-    pub async fn time_to_live(&self, lease: i64) -> i64 {
+    pub(super) async fn time_to_live(&self, lease: i64) -> i64 {
         must!(self, lease.lease_time_to_live, LeaseTimeToLiveRequest { id: lease }).ttl
     }
 
-    pub async fn members(&self) -> Vec<Member> {
+    pub(super) async fn members(&self) -> Vec<Member> {
         must!(self, cluster.member_list, MemberListRequest { linearizable: true }).members
     }
 
     /// Waits until the member has applied everything that was acknowledged before.
-    pub async fn catch_up(&self) {
+    pub(super) async fn catch_up(&self) {
         self.value("any").await;
     }
 }

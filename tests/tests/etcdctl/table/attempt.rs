@@ -35,7 +35,7 @@ const TIMEOUT: Duration = Duration::from_secs(45);
 const LASTING_REFERENCE_TIMEOUT_IN_CI: Duration = Duration::from_secs(24);
 const SHORT_REFERENCE_TIMEOUT_IN_CI: Duration = Duration::from_secs(8);
 
-pub struct Attempt {
+pub(super) struct Attempt {
     pub shared: Arc<Shared>,
     pub subject: Subject,
     /// Stands for `NAME` in arguments and expected outputs.
@@ -53,7 +53,7 @@ pub struct Attempt {
 }
 
 /// Runs one try.
-pub async fn run(
+pub(super) async fn run(
     shared: Arc<Shared>,
     row: &Row,
     subject: Subject,
@@ -116,21 +116,21 @@ impl Attempt {
     }
 
     /// Replaces `NAME` in a text.
-    pub fn fill(&self, text: &str) -> String {
+    pub(super) fn fill(&self, text: &str) -> String {
         text.replace("NAME", &self.name)
     }
 
-    pub fn sick(&self) -> usize {
+    pub(super) fn sick(&self) -> usize {
         self.view.as_ref().expect("a short try holds the view").sick
     }
 
     /// Returns the endpoints at which a command must get an answer.
-    pub fn healthy_endpoints(&self) -> &[String] {
+    pub(super) fn healthy_endpoints(&self) -> &[String] {
         let all = self.subject.is_proxy() || self.shared.fault == Fault::Token;
         &self.endpoints[usize::from(!all)..]
     }
 
-    pub fn start(&self, args: &str) -> Process {
+    pub(super) fn start(&self, args: &str) -> Process {
         let mut flags = vec![format!("--endpoints={}", self.endpoints.join(","))];
         flags.extend(self.login.iter().map(|login| format!("--user={}:{PASSWORD}", login.user)));
         if !self.relays.is_empty() {
@@ -142,11 +142,11 @@ impl Attempt {
     }
 
     /// Runs a command, which must succeed and print `text`. Returns its output.
-    pub async fn expect(&self, args: &str, text: &str) -> Outcome<String> {
+    pub(super) async fn expect(&self, args: &str, text: &str) -> Outcome<String> {
         self.expect_with_input(args, "", text).await
     }
 
-    pub async fn expect_with_input(&self, args: &str, input: &str, text: &str) -> Outcome<String> {
+    pub(super) async fn expect_with_input(&self, args: &str, input: &str, text: &str) -> Outcome<String> {
         let mut process = self.start(args);
         process.input(&self.fill(input));
         let output = process.succeeded(self.deadline).await?;
@@ -158,13 +158,13 @@ impl Attempt {
     }
 
     /// Lets the fault come, and returns once it has begun. No further member stops before [`Attempt::fault_settled`].
-    pub async fn fault_begun(&mut self) {
+    pub(super) async fn fault_begun(&mut self) {
         self.allow_fault();
         self.reach(Phase::Begun).await;
     }
 
     /// Lets the fault come, and returns once the commands must work again.
-    pub async fn fault_settled(&mut self) {
+    pub(super) async fn fault_settled(&mut self) {
         self.fault_begun().await;
         self.reach(Phase::Settled).await;
         self.view = None;
@@ -172,7 +172,7 @@ impl Attempt {
     }
 
     /// Stops a command until the fault is imminent, so that it cannot finish before.
-    pub async fn hold_back(&mut self, process: &Process) -> Outcome {
+    pub(super) async fn hold_back(&mut self, process: &Process) -> Outcome {
         process.signal_group(Signal::STOP);
         ensure(process.status().is_none(), "ends before the fault")?;
         self.allow_fault();

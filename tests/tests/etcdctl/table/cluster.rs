@@ -25,20 +25,20 @@ use super::relay::{Delay, Relay};
 use super::{Fault, Programs, Subject};
 use crate::etcdctl::process::{LIFE_S, POLL, Process};
 
-pub const MEMBERS: usize = 3;
+pub(super) const MEMBERS: usize = 3;
 
 /// Tries that may start at a time. More would make commands miss their timeouts for lack of CPU. With tokens it
 /// is only one, because each change of a user makes the member refuse the calls that are under way.
 const STARTING_MAX: usize = 2;
 
 /// Revisions that are written before any try, so that a compaction of them disturbs no watcher.
-pub const OLD_REVISIONS: i64 = 20;
+pub(super) const OLD_REVISIONS: i64 = 20;
 
 /// Carries the bytes between members. The test's own threads block while they start processes.
 static NET_RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().expect("a runtime"));
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Phase {
+pub(super) enum Phase {
     /// The lasting commands start.
     Healthy,
     Imminent,
@@ -48,14 +48,14 @@ pub enum Phase {
 }
 
 /// The state of the cluster. No member stops while a try holds it.
-pub struct View {
+pub(super) struct View {
     pub sick: usize,
     /// A client of a healthy member.
     pub admin: Admin,
 }
 
 /// What all tries on one cluster share.
-pub struct Shared {
+pub(super) struct Shared {
     pub fault: Fault,
     pub programs: Arc<Programs>,
     pub addresses: Vec<String>,
@@ -77,7 +77,7 @@ pub struct Shared {
     pub old_lease: i64,
 }
 
-pub struct Cluster {
+pub(super) struct Cluster {
     pub shared: Arc<Shared>,
     members: Vec<Server>,
     _relays: Vec<Relay>,
@@ -85,7 +85,7 @@ pub struct Cluster {
 }
 
 /// A user of one try.
-pub struct Login {
+pub(super) struct Login {
     pub user: String,
     /// A client of each member.
     admins: Vec<Admin>,
@@ -93,7 +93,7 @@ pub struct Login {
 }
 
 impl Cluster {
-    pub async fn start(fault: Fault, programs: Arc<Programs>) -> Cluster {
+    pub(super) async fn start(fault: Fault, programs: Arc<Programs>) -> Cluster {
         let net = (fault == Fault::CutOff).then(Net::default);
         let mut members = Vec::new();
         for number in 0..MEMBERS {
@@ -147,7 +147,7 @@ impl Cluster {
     }
 
     /// Causes a fault that stays. [`Cluster::restart_until`] causes the restarts.
-    pub async fn strike(&mut self, view: &View) {
+    pub(super) async fn strike(&mut self, view: &View) {
         let sick = &mut self.members[view.sick];
         match (self.shared.fault, &self.shared.net) {
             (Fault::Frozen, _) => sick.signal(Signal::STOP),
@@ -175,7 +175,11 @@ impl Cluster {
 
     /// Restarts the sick member, or all in turn, again and again until `done`. Tries begin while a member is down or
     /// starts. Does nothing for other faults.
-    pub async fn restart_until(&mut self, mut view: OwnedRwLockWriteGuard<View>, done: impl Fn() -> bool) {
+    pub(super) async fn restart_until(
+        &mut self,
+        mut view: OwnedRwLockWriteGuard<View>,
+        done: impl Fn() -> bool,
+    ) {
         let (step, restarts_min) = match self.shared.fault {
             Fault::Restart => (0, 1),
             Fault::Rolling => (1, MEMBERS),
@@ -202,7 +206,7 @@ impl Cluster {
 
 impl Login {
     /// Adds a user with the role root.
-    pub async fn add(shared: &Shared, admin: &Admin, user: String) -> Login {
+    pub(super) async fn add(shared: &Shared, admin: &Admin, user: String) -> Login {
         admin.add_user(&user).await;
         admin.grant_role(&user, "root").await;
         let admins =
@@ -213,7 +217,7 @@ impl Login {
     }
 
     /// Ends the user's tokens on all members, once. The password stays valid.
-    pub async fn end_token(&self) {
+    pub(super) async fn end_token(&self) {
         let end = || async {
             set_password_again(&self.admins[0], &self.user).await;
             self.reach_all_members().await;
@@ -221,7 +225,7 @@ impl Login {
         self.ended.get_or_init(end).await;
     }
 
-    pub fn has_ended(&self) -> bool {
+    pub(super) fn has_ended(&self) -> bool {
         self.ended.initialized()
     }
 
@@ -233,7 +237,7 @@ impl Login {
 }
 
 /// Returns a member that is not started yet. Its flags allow changes of the members while one is sick.
-pub async fn idle_member(net: Option<&Net>, number: usize) -> Server {
+pub(super) async fn idle_member(net: Option<&Net>, number: usize) -> Server {
     let program = Program::cairn().arg("--bcrypt-cost=4").arg("--strict-reconfig-check=false");
     // No fault here needs an election. A long timeout keeps a busy machine from causing one.
     let program = program.arg("--election-timeout=2500");
@@ -248,7 +252,7 @@ pub async fn idle_member(net: Option<&Net>, number: usize) -> Server {
 }
 
 /// Waits until a member has a leader that answers.
-pub async fn await_leader(admin: &Admin) {
+pub(super) async fn await_leader(admin: &Admin) {
     let deadline = Instant::now() + HUNG;
     while let Err(rejection) = ask!(admin, kv.range, RangeRequest { key: "any".into() }) {
         assert!(Instant::now() < deadline, "the member has no leader: {rejection}");

@@ -29,7 +29,7 @@ const CHECK_TIME: Duration = Duration::from_secs(60);
 /// A busy machine must not fail ours. etcd's cannot wait as long, because its proxy never leaves a frozen member.
 const CHECK_TIME_MAX: Duration = Duration::from_secs(300);
 
-pub async fn txn(attempt: &mut Attempt) -> Outcome {
+pub(super) async fn txn(attempt: &mut Attempt) -> Outcome {
     let mut txn = attempt.start("txn --interactive");
     txn.printed("compares:", attempt.deadline).await?;
     attempt.fault_settled().await;
@@ -38,7 +38,7 @@ pub async fn txn(attempt: &mut Attempt) -> Outcome {
     written_once(attempt).await
 }
 
-pub async fn watch(attempt: &mut Attempt) -> Outcome {
+pub(super) async fn watch(attempt: &mut Attempt) -> Outcome {
     let revision = attempt.admin.put(&attempt.name, "before").await;
     let watch = attempt.start(&format!("watch NAME --rev={revision}"));
     watch.printed("before", attempt.deadline).await?;
@@ -50,7 +50,7 @@ pub async fn watch(attempt: &mut Attempt) -> Outcome {
     printed_exactly(attempt, &watch, "PUT\nNAME\nbefore\nPUT\nNAME\nduring\nPUT\nNAME\nafter\n")
 }
 
-pub async fn keep_alive(attempt: &mut Attempt) -> Outcome {
+pub(super) async fn keep_alive(attempt: &mut Attempt) -> Outcome {
     let lease = attempt.admin.grant_lease(ttl_s(attempt)).await;
     let keeper = attempt.start(&format!("lease keep-alive {lease:x}"));
     keeper.printed("keepalived", attempt.deadline).await?;
@@ -58,7 +58,7 @@ pub async fn keep_alive(attempt: &mut Attempt) -> Outcome {
     renewed(attempt, &keeper, lease).await
 }
 
-pub async fn lock_holder(attempt: &mut Attempt) -> Outcome {
+pub(super) async fn lock_holder(attempt: &mut Attempt) -> Outcome {
     let script = format!("mkfifo pipe; echo held; exec timeout --foreground {LIFE_S} head -n 1 pipe");
     let holder = attempt.start(&format!("lock --ttl={} NAME -- sh -c \"{script}\"", ttl_s(attempt)));
     holder.printed("held", attempt.deadline).await?;
@@ -73,7 +73,7 @@ pub async fn lock_holder(attempt: &mut Attempt) -> Outcome {
     released(attempt).await
 }
 
-pub async fn lock_waiter(attempt: &mut Attempt) -> Outcome {
+pub(super) async fn lock_waiter(attempt: &mut Attempt) -> Outcome {
     let holder = attempt.fill("NAME/holder");
     attempt.admin.put(&holder, "").await;
     let waiter = attempt.start(&format!("lock --ttl={} NAME -- echo held", ttl_s(attempt)));
@@ -88,7 +88,7 @@ pub async fn lock_waiter(attempt: &mut Attempt) -> Outcome {
     released(attempt).await
 }
 
-pub async fn elect(attempt: &mut Attempt) -> Outcome {
+pub(super) async fn elect(attempt: &mut Attempt) -> Outcome {
     let leader = attempt.start("elect NAME first");
     leader.printed("first", attempt.deadline).await?;
     let lease = queued(attempt, &leader, 1).await?.lease;
@@ -106,7 +106,7 @@ pub async fn elect(attempt: &mut Attempt) -> Outcome {
     released(attempt).await
 }
 
-pub async fn listen(attempt: &mut Attempt) -> Outcome {
+pub(super) async fn listen(attempt: &mut Attempt) -> Outcome {
     let first = attempt.fill("NAME/1");
     let second = attempt.fill("NAME/2");
     attempt.admin.put(&first, "first").await;
@@ -119,7 +119,7 @@ pub async fn listen(attempt: &mut Attempt) -> Outcome {
     printed_exactly(attempt, &listener, "NAME/1\nfirst\nNAME/2\nsecond\n")
 }
 
-pub async fn mirror(attempt: &mut Attempt) -> Outcome {
+pub(super) async fn mirror(attempt: &mut Attempt) -> Outcome {
     let destination = Admin::new(attempt.shared.destination.client().await);
     let mirror = attempt.start(&format!("make-mirror --prefix=NAME/ {}", attempt.shared.destination.url()));
     // The first key may come with the initial copy. The second one shows that the watch runs.
@@ -135,11 +135,11 @@ pub async fn mirror(attempt: &mut Attempt) -> Outcome {
     copied(attempt, &mirror, &destination).await
 }
 
-pub async fn check_perf(attempt: &mut Attempt) -> Outcome {
+pub(super) async fn check_perf(attempt: &mut Attempt) -> Outcome {
     check(attempt, "check perf --prefix=NAME/", "Throughput").await
 }
 
-pub async fn check_data_scale(attempt: &mut Attempt) -> Outcome {
+pub(super) async fn check_data_scale(attempt: &mut Attempt) -> Outcome {
     // The command reads the memory of its first endpoint, so the sick member stands second if another one stays up.
     if !attempt.subject.is_proxy() && attempt.shared.fault != Fault::Rolling {
         attempt.endpoints.clone_from(&attempt.shared.addresses);

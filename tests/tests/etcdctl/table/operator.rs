@@ -26,7 +26,7 @@ const OLDER: &str = "3.6";
 const SECTOR_BYTES: u64 = 512;
 const HASH_BYTES: u64 = 32;
 
-pub async fn member_list(attempt: &Attempt) -> Outcome {
+pub(super) async fn member_list(attempt: &Attempt) -> Outcome {
     let output = attempt.expect("member list", "started").await?;
     // A proxy lists itself.
     let proxy = attempt.shared.proxies.iter().find(|(subject, _)| *subject == attempt.subject);
@@ -37,7 +37,7 @@ pub async fn member_list(attempt: &Attempt) -> Outcome {
     ensure(listed, &format!("prints {output:?}"))
 }
 
-pub async fn member_add(attempt: &Attempt) -> Outcome {
+pub(super) async fn member_add(attempt: &Attempt) -> Outcome {
     let url = unused_peer_url();
     let outcome =
         attempt.expect(&format!("member add NAME --learner --peer-urls={url}"), " to cluster ").await;
@@ -46,7 +46,7 @@ pub async fn member_add(attempt: &Attempt) -> Outcome {
     ensure(added.is_some_and(|member| member.peer_urls == [url]), "there is no such member")
 }
 
-pub async fn member_update(attempt: &Attempt) -> Outcome {
+pub(super) async fn member_update(attempt: &Attempt) -> Outcome {
     let id = add_learner(&attempt.admin, unused_peer_url()).await;
     let url = unused_peer_url();
     let outcome =
@@ -56,7 +56,7 @@ pub async fn member_update(attempt: &Attempt) -> Outcome {
     ensure(updated.is_some_and(|member| member.peer_urls == [url]), "the URL is as before")
 }
 
-pub async fn member_remove(attempt: &Attempt) -> Outcome {
+pub(super) async fn member_remove(attempt: &Attempt) -> Outcome {
     let id = add_learner(&attempt.admin, unused_peer_url()).await;
     let outcome = attempt.expect(&format!("member remove {id:x}"), "removed from cluster").await;
     let left = remove_fourth(&attempt.admin).await;
@@ -64,7 +64,7 @@ pub async fn member_remove(attempt: &Attempt) -> Outcome {
     ensure(left.is_none(), "the member stays")
 }
 
-pub async fn member_promote(attempt: &Attempt) -> Outcome {
+pub(super) async fn member_promote(attempt: &Attempt) -> Outcome {
     let mut learner = idle_member(attempt.shared.net.as_ref(), MEMBERS).await;
     let id = add_learner(&attempt.admin, learner.peer_url()).await;
     let named = |member: &Member| {
@@ -89,7 +89,7 @@ pub async fn member_promote(attempt: &Attempt) -> Outcome {
     ensure(promoted.is_some_and(|member| !member.is_learner), "the member is still a learner")
 }
 
-pub async fn move_leader(attempt: &Attempt) -> Outcome {
+pub(super) async fn move_leader(attempt: &Attempt) -> Outcome {
     let admin = &attempt.admin;
     let sick = format!("m{}", attempt.sick());
     let leader = must!(admin, maintenance.status, StatusRequest {}).leader;
@@ -101,24 +101,24 @@ pub async fn move_leader(attempt: &Attempt) -> Outcome {
     ensure(must!(admin, maintenance.status, StatusRequest {}).leader == target, "another member leads")
 }
 
-pub async fn endpoint_health(attempt: &Attempt) -> Outcome {
+pub(super) async fn endpoint_health(attempt: &Attempt) -> Outcome {
     ask_each_endpoint(attempt, "endpoint health", "ENDPOINT is healthy").await
 }
 
-pub async fn endpoint_status(attempt: &Attempt) -> Outcome {
+pub(super) async fn endpoint_status(attempt: &Attempt) -> Outcome {
     ask_each_endpoint(attempt, "endpoint status", "ENDPOINT, ").await
 }
 
-pub async fn endpoint_hash(attempt: &Attempt) -> Outcome {
+pub(super) async fn endpoint_hash(attempt: &Attempt) -> Outcome {
     ask_each_endpoint(attempt, "endpoint hashkv", "ENDPOINT, ").await
 }
 
-pub async fn defrag(attempt: &Attempt) -> Outcome {
+pub(super) async fn defrag(attempt: &Attempt) -> Outcome {
     ask_each_endpoint(attempt, "defrag", "Finished defragmenting etcd member[ENDPOINT]").await
 }
 
 /// The command takes only one endpoint, so it gets a healthy one.
-pub async fn snapshot_save(attempt: &mut Attempt) -> Outcome {
+pub(super) async fn snapshot_save(attempt: &mut Attempt) -> Outcome {
     attempt.endpoints = attempt.healthy_endpoints()[..1].to_vec();
     let process = attempt.start("snapshot save file");
     process.succeeded(attempt.deadline).await?;
@@ -126,14 +126,14 @@ pub async fn snapshot_save(attempt: &mut Attempt) -> Outcome {
     ensure(bytes > SECTOR_BYTES && bytes % SECTOR_BYTES == HASH_BYTES, "the file is no snapshot")
 }
 
-pub async fn alarm_list(attempt: &Attempt) -> Outcome {
+pub(super) async fn alarm_list(attempt: &Attempt) -> Outcome {
     set_alarm(&attempt.admin, AlarmAction::Activate).await;
     let outcome = attempt.expect("alarm list", "alarm:NOSPACE").await;
     set_alarm(&attempt.admin, AlarmAction::Deactivate).await;
     outcome.map(drop)
 }
 
-pub async fn alarm_disarm(attempt: &Attempt) -> Outcome {
+pub(super) async fn alarm_disarm(attempt: &Attempt) -> Outcome {
     set_alarm(&attempt.admin, AlarmAction::Activate).await;
     let outcome = attempt.expect("alarm disarm", "alarm:NOSPACE").await;
     let left = must!(attempt.admin, maintenance.alarm, AlarmRequest {}).alarms;
@@ -142,18 +142,18 @@ pub async fn alarm_disarm(attempt: &Attempt) -> Outcome {
     ensure(left.is_empty(), "the alarm stays")
 }
 
-pub async fn downgrade_validate(attempt: &Attempt) -> Outcome {
+pub(super) async fn downgrade_validate(attempt: &Attempt) -> Outcome {
     attempt.expect(&format!("downgrade validate {OLDER}"), "Downgrade validate success").await.map(drop)
 }
 
-pub async fn downgrade_enable(attempt: &Attempt) -> Outcome {
+pub(super) async fn downgrade_enable(attempt: &Attempt) -> Outcome {
     let outcome = attempt.expect(&format!("downgrade enable {OLDER}"), "Downgrade enable success").await;
     let enabled = end_downgrade(&attempt.admin).await;
     outcome?;
     ensure(enabled, "no downgrade runs")
 }
 
-pub async fn downgrade_cancel(attempt: &Attempt) -> Outcome {
+pub(super) async fn downgrade_cancel(attempt: &Attempt) -> Outcome {
     downgrade(&attempt.admin, DowngradeAction::Enable).await.expect("the cluster can downgrade");
     let outcome = attempt.expect("downgrade cancel", "Downgrade cancel success").await;
     let enabled = end_downgrade(&attempt.admin).await;
@@ -224,7 +224,7 @@ async fn end_downgrade(admin: &Admin) -> bool {
 }
 
 /// Waits until the cluster has the version of its members. The leader can raise it only while all of them answer.
-pub async fn await_version(admin: &Admin) {
+pub(super) async fn await_version(admin: &Admin) {
     let deadline = Instant::now() + HUNG;
     while let Err(rejection) = downgrade(admin, DowngradeAction::Validate).await {
         assert!(Instant::now() < deadline, "the cluster does not reach its version: {rejection}");

@@ -20,20 +20,20 @@ const CHUNK_BYTES: usize = 16 << 10;
 static TOKEN: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"[a-zA-Z]{16}\.[0-9]+").expect("a pattern"));
 
 #[derive(Clone)]
-pub enum Delay {
+pub(super) enum Delay {
     /// Holds all connections until the fault is imminent, so that the client begins on another member.
     UntilFault(watch::Receiver<Phase>),
     /// Holds the first token on its way to the client until that token has ended.
     UntilTokenEnds(Arc<Login>),
 }
 
-pub struct Relay {
+pub(super) struct Relay {
     pub address: String,
     task: JoinHandle<()>,
 }
 
 impl Relay {
-    pub async fn start(target: String, delay: Delay) -> Relay {
+    pub(super) async fn start(target: String, delay: Delay) -> Relay {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("the loopback has ports");
         let address = listener.local_addr().expect("it is bound").to_string();
         let task = tokio::spawn(async move {

@@ -19,7 +19,7 @@ use crate::etcdctl::process::{Outcome, Process};
 const LOCAL: &[&str] = &["completion", "help", "options", "snapshot restore", "snapshot status", "version"];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
+pub(super) enum Kind {
     /// Runs during the fault, beside other tries.
     Short,
     /// Like `Short`, but only one try of this kind runs at a time.
@@ -34,7 +34,7 @@ pub enum Kind {
 
 type Steps<'a> = Pin<Box<dyn Future<Output = Outcome> + Send + 'a>>;
 
-pub struct Row {
+pub(super) struct Row {
     /// The command. Words after a comma tell rows of one command apart.
     pub name: &'static str,
     pub kind: Kind,
@@ -42,7 +42,7 @@ pub struct Row {
 }
 
 impl Row {
-    pub fn command(&self) -> &'static str {
+    pub(super) fn command(&self) -> &'static str {
         self.name.split_once(',').map_or(self.name, |(command, _)| command)
     }
 }
@@ -53,7 +53,7 @@ macro_rules! row {
     };
 }
 
-pub const ROWS: &[Row] = &[
+pub(super) const ROWS: &[Row] = &[
     row!("get", Short, short::get),
     row!("put", Short, short::put),
     row!("del", Short, short::del),
@@ -113,7 +113,7 @@ pub const ROWS: &[Row] = &[
 ///
 /// # Panics
 /// If one of them has no row.
-pub async fn commands_of(tool: &Path) -> BTreeSet<String> {
+pub(super) async fn commands_of(tool: &Path) -> BTreeSet<String> {
     let mut commands = BTreeSet::new();
     let mut pending = vec![String::new()];
     while let Some(command) = pending.pop() {

@@ -10,18 +10,18 @@ use super::admin::PASSWORD;
 use super::attempt::Attempt;
 use crate::etcdctl::process::{Outcome, ensure};
 
-pub async fn auth_status(attempt: &Attempt) -> Outcome {
+pub(super) async fn auth_status(attempt: &Attempt) -> Outcome {
     let expected = format!("Authentication Status: {}\n", attempt.shared.fault == Fault::Token);
     attempt.expect("auth status", &expected).await.map(drop)
 }
 
-pub async fn auth_enable(attempt: &mut Attempt) -> Outcome {
+pub(super) async fn auth_enable(attempt: &mut Attempt) -> Outcome {
     // Nobody has a token while authentication is off.
     attempt.login = None;
     switch_auth(attempt, true, "auth enable", "Authentication Enabled").await
 }
 
-pub async fn auth_disable(attempt: &Attempt) -> Outcome {
+pub(super) async fn auth_disable(attempt: &Attempt) -> Outcome {
     let root = if attempt.login.is_none() { format!("--user=root:{PASSWORD}") } else { String::new() };
     switch_auth(attempt, false, &format!("{root} auth disable"), "Authentication Disabled").await
 }
@@ -35,28 +35,28 @@ async fn switch_auth(attempt: &Attempt, enabled: bool, args: &str, expected: &st
     ensure(switched, "authentication is as before")
 }
 
-pub async fn user_add(attempt: &Attempt) -> Outcome {
+pub(super) async fn user_add(attempt: &Attempt) -> Outcome {
     attempt.expect("user add NAME:word", "User NAME created").await?;
     ensure(attempt.admin.roles(&attempt.name).await.is_some(), "there is no such user")
 }
 
-pub async fn user_delete(attempt: &Attempt) -> Outcome {
+pub(super) async fn user_delete(attempt: &Attempt) -> Outcome {
     attempt.admin.add_user(&attempt.name).await;
     attempt.expect("user delete NAME", "User NAME deleted").await?;
     ensure(attempt.admin.roles(&attempt.name).await.is_none(), "the user stays")
 }
 
-pub async fn user_get(attempt: &Attempt) -> Outcome {
+pub(super) async fn user_get(attempt: &Attempt) -> Outcome {
     add_user_with_role(attempt).await;
     attempt.expect("user get NAME", "User: NAME\nRoles: NAME\n").await.map(drop)
 }
 
-pub async fn user_list(attempt: &Attempt) -> Outcome {
+pub(super) async fn user_list(attempt: &Attempt) -> Outcome {
     attempt.admin.add_user(&attempt.name).await;
     attempt.expect("user list", "NAME\n").await.map(drop)
 }
 
-pub async fn user_passwd(attempt: &Attempt) -> Outcome {
+pub(super) async fn user_passwd(attempt: &Attempt) -> Outcome {
     attempt.admin.add_user(&attempt.name).await;
     attempt.expect_with_input("user passwd NAME --interactive=false", "new\n", "Password updated").await?;
     // Only a login shows the password, and only while authentication is on.
@@ -70,7 +70,7 @@ pub async fn user_passwd(attempt: &Attempt) -> Outcome {
     ensure(login.is_ok(), "the new password is refused")
 }
 
-pub async fn user_grant_role(attempt: &Attempt) -> Outcome {
+pub(super) async fn user_grant_role(attempt: &Attempt) -> Outcome {
     attempt.admin.add_user(&attempt.name).await;
     attempt.admin.add_role(&attempt.name).await;
     attempt.expect("user grant-role NAME NAME", "Role NAME is granted to user NAME").await?;
@@ -80,40 +80,40 @@ pub async fn user_grant_role(attempt: &Attempt) -> Outcome {
     )
 }
 
-pub async fn user_revoke_role(attempt: &Attempt) -> Outcome {
+pub(super) async fn user_revoke_role(attempt: &Attempt) -> Outcome {
     add_user_with_role(attempt).await;
     attempt.expect("user revoke-role NAME NAME", "Role NAME is revoked from user NAME").await?;
     ensure(attempt.admin.roles(&attempt.name).await == Some(Vec::new()), "the role stays")
 }
 
-pub async fn role_add(attempt: &Attempt) -> Outcome {
+pub(super) async fn role_add(attempt: &Attempt) -> Outcome {
     attempt.expect("role add NAME", "Role NAME created").await?;
     ensure(attempt.admin.permissions(&attempt.name).await.is_some(), "there is no such role")
 }
 
-pub async fn role_delete(attempt: &Attempt) -> Outcome {
+pub(super) async fn role_delete(attempt: &Attempt) -> Outcome {
     attempt.admin.add_role(&attempt.name).await;
     attempt.expect("role delete NAME", "Role NAME deleted").await?;
     ensure(attempt.admin.permissions(&attempt.name).await.is_none(), "the role stays")
 }
 
-pub async fn role_get(attempt: &Attempt) -> Outcome {
+pub(super) async fn role_get(attempt: &Attempt) -> Outcome {
     add_role_with_permission(attempt).await;
     attempt.expect("role get NAME", "KV Read:\n\tNAME\n").await.map(drop)
 }
 
-pub async fn role_list(attempt: &Attempt) -> Outcome {
+pub(super) async fn role_list(attempt: &Attempt) -> Outcome {
     attempt.admin.add_role(&attempt.name).await;
     attempt.expect("role list", "NAME\n").await.map(drop)
 }
 
-pub async fn role_grant_permission(attempt: &Attempt) -> Outcome {
+pub(super) async fn role_grant_permission(attempt: &Attempt) -> Outcome {
     attempt.admin.add_role(&attempt.name).await;
     attempt.expect("role grant-permission NAME read NAME", "Role NAME updated").await?;
     ensure(attempt.admin.permissions(&attempt.name).await == Some(1), "the permission is missing")
 }
 
-pub async fn role_revoke_permission(attempt: &Attempt) -> Outcome {
+pub(super) async fn role_revoke_permission(attempt: &Attempt) -> Outcome {
     add_role_with_permission(attempt).await;
     attempt.expect("role revoke-permission NAME NAME", "is revoked from role NAME").await?;
     ensure(attempt.admin.permissions(&attempt.name).await == Some(0), "the permission stays")

@@ -33,14 +33,14 @@ const EXCUSES: &[Excuse] = &[Excuse {
 }];
 
 /// The result of one try.
-pub struct Record {
+pub(super) struct Record {
     pub row: &'static str,
     pub fault: Fault,
     pub subject: Subject,
     pub outcome: Outcome,
 }
 
-pub struct Table<'a> {
+pub(super) struct Table<'a> {
     pub rows: &'a [&'static Row],
     pub faults: &'a [Fault],
     /// etcd's comes first.
@@ -62,7 +62,7 @@ impl Tally {
 
 impl Table<'_> {
     /// Returns a line for each cell in which ours fails, with the first cause.
-    pub fn faults_of_ours(&self) -> Vec<String> {
+    pub(super) fn faults_of_ours(&self) -> Vec<String> {
         let mut lines = Vec::new();
         for (row, fault) in self.cells() {
             for &subject in self.subjects[1..].iter().filter(|subject| !self.passes(row, fault, **subject)) {
@@ -73,13 +73,13 @@ impl Table<'_> {
     }
 
     /// Returns a line for each cell in which etcd's fails a try, with the first cause.
-    pub fn faults_of_etcd(&self) -> Vec<String> {
+    pub(super) fn faults_of_etcd(&self) -> Vec<String> {
         let failed =
             self.cells().filter(|(row, fault)| !self.tally(row, *fault, self.subjects[0]).is_perfect());
         failed.map(|(row, fault)| self.cause(row, fault, self.subjects[0])).collect()
     }
 
-    pub fn text(&self) -> String {
+    pub(super) fn text(&self) -> String {
         let subjects: Vec<&str> = self.subjects.iter().map(|subject| subject.name()).collect();
         let mut lines = vec![format!("Tries that succeed: {}", subjects.join(" / "))];
         let heads = self.faults.iter().map(|fault| fault.name().to_owned());

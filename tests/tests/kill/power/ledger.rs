@@ -18,7 +18,7 @@ use cairn_tests::request::{all_keys, get};
 
 /// A put or a delete of one key.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Write {
+pub(super) struct Write {
     pub key: String,
     /// No two writes have the same id.
     pub id: u64,
@@ -27,7 +27,7 @@ pub struct Write {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum Violation {
+pub(super) enum Violation {
     #[error("{write:?} was acknowledged at revision {revision}, and is lost")]
     Lost { write: Write, revision: i64 },
     #[error("revision {revision} was given to {first:?} and to {second:?}")]
@@ -45,7 +45,7 @@ pub enum Violation {
 }
 
 #[derive(Default)]
-pub struct Ledger {
+pub(super) struct Ledger {
     by_revision: BTreeMap<i64, Write>,
     /// By key, the revision of its newest write.
     newest: BTreeMap<String, i64>,
@@ -58,7 +58,7 @@ pub struct Ledger {
 
 impl Write {
     /// Returns the value of a put. Each part of it tells the write.
-    pub fn value(&self) -> Option<Bytes> {
+    pub(super) fn value(&self) -> Option<Bytes> {
         let value_bytes = self.value_bytes?;
         let pattern = self.id.to_be_bytes();
         assert!(value_bytes >= pattern.len(), "the value must tell its write");
@@ -75,33 +75,33 @@ impl Write {
 }
 
 impl Ledger {
-    pub fn acknowledge(&mut self, revision: i64, write: Write) {
+    pub(super) fn acknowledge(&mut self, revision: i64, write: Write) {
         self.unchecked.push((revision, write));
     }
 
-    pub fn miss_response(&mut self, write: Write) {
+    pub(super) fn miss_response(&mut self, write: Write) {
         self.unanswered.push(write);
     }
 
-    pub fn request_compaction(&mut self, revision: i64) {
+    pub(super) fn request_compaction(&mut self, revision: i64) {
         self.compaction_requested = self.compaction_requested.max(revision);
     }
 
-    pub fn acknowledge_compaction(&mut self, revision: i64) {
+    pub(super) fn acknowledge_compaction(&mut self, revision: i64) {
         self.compaction_acknowledged = self.compaction_acknowledged.max(revision);
     }
 
-    pub fn unchecked_count(&self) -> usize {
+    pub(super) fn unchecked_count(&self) -> usize {
         self.unchecked.len()
     }
 
-    pub fn newest_unchecked_revision(&self) -> Option<i64> {
+    pub(super) fn newest_unchecked_revision(&self) -> Option<i64> {
         self.unchecked.last().map(|(revision, _)| *revision)
     }
 
     /// Compares the members with the ledger. All of them must have started anew since the last write was sent, so that
     /// no write can still take effect. Returns the number of acknowledged writes that are new since the last check.
-    pub async fn check(&mut self, members: &[Client]) -> Result<usize, Violation> {
+    pub(super) async fn check(&mut self, members: &[Client]) -> Result<usize, Violation> {
         let unchecked = std::mem::take(&mut self.unchecked);
         for (revision, write) in &unchecked {
             self.enter(*revision, write.clone())?;

@@ -48,7 +48,7 @@ const CATCH_UP_CALLS_MAX: u64 = 80;
 
 /// When the power fails.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Moment {
+pub(super) enum Moment {
     /// While the members make their directories, or recover from the last loss.
     Start,
     Writes,
@@ -64,7 +64,7 @@ pub enum Moment {
     CatchUp,
 }
 
-pub struct Site {
+pub(super) struct Site {
     /// They must end before their volumes.
     members: Vec<Server>,
     volumes: Vec<Volume>,
@@ -77,7 +77,7 @@ pub struct Site {
 
 impl Site {
     /// Returns members that have never run. `None` after counting a skip.
-    pub fn new(file_system: FileSystem, size: usize, rng: ChaCha8Rng) -> Option<Site> {
+    pub(super) fn new(file_system: FileSystem, size: usize, rng: ChaCha8Rng) -> Option<Site> {
         let volumes = (0..size).map(|_| Volume::format(file_system, VOLUME_MIB));
         let volumes: Vec<Volume> = volumes.collect::<Option<_>>()?;
         let program = FLAGS.into_iter().fold(Program::cairn(), Program::arg);
@@ -92,14 +92,14 @@ impl Site {
     }
 
     /// Makes the members skip their syncs, from their next start on.
-    pub fn skip_syncs(&mut self) {
+    pub(super) fn skip_syncs(&mut self) {
         for member in &mut self.members {
             member.give(["--unsafe-no-fsync".to_owned()]);
         }
     }
 
     /// Runs the members until the moment, cuts the power, and checks the files.
-    pub async fn lose_power(&mut self, moment: Moment) -> Result<(), Violation> {
+    pub(super) async fn lose_power(&mut self, moment: Moment) -> Result<(), Violation> {
         if moment != Moment::Start {
             self.start_and_check().await?;
         }
@@ -121,14 +121,14 @@ impl Site {
     }
 
     /// Checks what the last loss has left, and stops the members.
-    pub async fn check(&mut self) -> Result<(), Violation> {
+    pub(super) async fn check(&mut self) -> Result<(), Violation> {
         self.start_and_check().await?;
         self.members.iter_mut().for_each(Server::kill);
         Ok(())
     }
 
     /// Returns how often a member began to receive a snapshot.
-    pub fn snapshots(&self) -> usize {
+    pub(super) fn snapshots(&self) -> usize {
         self.members.iter().map(|member| member.log().matches("receiving database snapshot").count()).sum()
     }
 

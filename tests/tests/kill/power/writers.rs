@@ -26,7 +26,7 @@ const KEYS: usize = 60;
 const REVISIONS_KEPT: i64 = 30;
 
 #[derive(Clone, Copy, Debug)]
-pub struct LoadShape {
+pub(super) struct LoadShape {
     /// The share of values between 16 KiB and 1 MiB.
     pub large_percent: u32,
     pub compacts: bool,
@@ -34,7 +34,7 @@ pub struct LoadShape {
     pub defragments: bool,
 }
 
-pub struct Writers {
+pub(super) struct Writers {
     shared: Arc<Shared>,
     tasks: JoinSet<()>,
 }
@@ -47,7 +47,7 @@ struct Shared {
 }
 
 impl Writers {
-    pub fn start(
+    pub(super) fn start(
         urls: &[String],
         powers: Vec<Power>,
         ledger: Ledger,
@@ -66,12 +66,12 @@ impl Writers {
     }
 
     /// Returns the number of acknowledgements since the last check of the ledger.
-    pub fn acknowledged(&self) -> usize {
+    pub(super) fn acknowledged(&self) -> usize {
         self.shared.ledger().unchecked_count()
     }
 
     /// Waits for the last responses. The members must have ended.
-    pub async fn finish(self) -> Ledger {
+    pub(super) async fn finish(self) -> Ledger {
         self.shared.is_done.store(true, Ordering::Relaxed);
         tokio::time::timeout(HUNG, self.tasks.join_all()).await.expect("a request ends with its member");
         std::mem::take(&mut self.shared.ledger())

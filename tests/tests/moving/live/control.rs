@@ -25,14 +25,14 @@ const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(120);
 type Trap = Arc<Mutex<Option<(mpsc::Sender<()>, mpsc::Receiver<()>)>>>;
 
 /// A relay to a server. Dropping it lets the held request pass.
-pub struct Gate {
+pub(super) struct Gate {
     pub url: String,
     arrived: mpsc::Receiver<()>,
     _release: mpsc::Sender<()>,
 }
 
 impl Gate {
-    pub fn before(server: &Server, chosen: &[u8]) -> Gate {
+    pub(super) fn before(server: &Server, chosen: &[u8]) -> Gate {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let url = format!("http://{}", listener.local_addr().expect("it is bound"));
         let (arrive, arrived) = mpsc::channel();
@@ -56,7 +56,7 @@ impl Gate {
     }
 
     #[track_caller]
-    pub fn holds_the_request(&self) {
+    pub(super) fn holds_the_request(&self) {
         self.arrived.recv_timeout(ARRIVAL_TIMEOUT).expect("cairnctl sends the chosen request");
     }
 }
@@ -79,14 +79,14 @@ fn forward(mut from: TcpStream, mut to: TcpStream, chosen: &[u8], trap: &Trap) -
 }
 
 /// A `cairnctl` that runs beside the test. Dropping it sends SIGKILL.
-pub struct Job {
+pub(super) struct Job {
     child: Mutex<ChildGuard>,
     /// Standard output and standard error.
     output: tempfile::NamedTempFile,
 }
 
 impl Job {
-    pub fn start(line: &str) -> Job {
+    pub(super) fn start(line: &str) -> Job {
         println!("$ cairnctl {line} &");
         let output = tempfile::NamedTempFile::new().expect("a file");
         let [stdout, stderr] = [(); 2].map(|()| output.as_file().try_clone().expect("a descriptor"));
@@ -95,7 +95,7 @@ impl Job {
         Job { child: Mutex::new(ChildGuard::spawn(command.stdout(stdout).stderr(stderr))), output }
     }
 
-    pub fn signal(&self, signal: Signal) {
+    pub(super) fn signal(&self, signal: Signal) {
         self.child.lock().signal(signal);
     }
 
@@ -103,12 +103,12 @@ impl Job {
         std::fs::read_to_string(self.output.path()).expect("our file")
     }
 
-    pub async fn says(&self, words: &str) {
+    pub(super) async fn says(&self, words: &str) {
         until(words, async || self.said().contains(words)).await;
     }
 
     /// Waits for the end, which must have this status and these words in its last line. Returns the output.
-    pub async fn ends(self, status: i32, words: &str) -> String {
+    pub(super) async fn ends(self, status: i32, words: &str) -> String {
         let ended = || self.child.lock().status();
         until("cairnctl ends", async || ended().is_some()).await;
         let code = ended().and_then(|ended| ended.code());

@@ -19,7 +19,7 @@ use super::curl;
 use crate::moving::support::{etcdctl, must, protect, run};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Layout {
+pub(super) enum Layout {
     Plain,
     WalDir,
     WalDirInMember,
@@ -27,7 +27,7 @@ pub enum Layout {
     Linked(&'static str),
 }
 
-pub const LAYOUTS: [Layout; 6] = [
+pub(super) const LAYOUTS: [Layout; 6] = [
     Layout::Plain,
     Layout::WalDir,
     Layout::WalDirInMember,
@@ -36,12 +36,12 @@ pub const LAYOUTS: [Layout; 6] = [
     Layout::Linked("member/wal"),
 ];
 
-pub async fn found(program: &Program, size: usize, layout: Layout) -> Vec<Server> {
+pub(super) async fn found(program: &Program, size: usize, layout: Layout) -> Vec<Server> {
     found_on(Vec::from_iter((0..size).map(|_| Server::idle(program.clone()))), layout).await
 }
 
 /// Founds a cluster on servers that have not run yet.
-pub async fn found_on(mut servers: Vec<Server>, layout: Layout) -> Vec<Server> {
+pub(super) async fn found_on(mut servers: Vec<Server>, layout: Layout) -> Vec<Server> {
     for server in &mut servers {
         let dir = server.data_dir();
         DirBuilder::new().mode(0o700).create(&dir).expect("ours");
@@ -64,17 +64,17 @@ pub async fn found_on(mut servers: Vec<Server>, layout: Layout) -> Vec<Server> {
 }
 
 /// Runs `cairn takeover` with the member's flags.
-pub fn takeover_command(server: &Server, words: &str) -> (i32, String) {
+pub(super) fn takeover_command(server: &Server, words: &str) -> (i32, String) {
     run(&tools::cairn(), &format!("takeover {words} {}", server.flags().join(" ")))
 }
 
 /// Restarts a member with Cairn, and waits until `/readyz` passes. Returns the words of a refusal.
-pub async fn swap(server: &mut Server) -> Result<(), String> {
+pub(super) async fn swap(server: &mut Server) -> Result<(), String> {
     swap_unless(server, &["have diverged", "it is of cluster"]).await
 }
 
 /// As [`swap`], where `/readyz` refuses with one of these texts.
-pub async fn swap_unless(server: &mut Server, refusals: &[&str]) -> Result<(), String> {
+pub(super) async fn swap_unless(server: &mut Server, refusals: &[&str]) -> Result<(), String> {
     if server.is_running() {
         server.stop().await;
     }
@@ -98,7 +98,7 @@ pub async fn swap_unless(server: &mut Server, refusals: &[&str]) -> Result<(), S
 }
 
 /// Starts a program on all these members, except where it runs already.
-pub async fn start_all(servers: &mut [Server], program: &Path) {
+pub(super) async fn start_all(servers: &mut [Server], program: &Path) {
     for server in servers.iter_mut().filter(|server| !server.is_running() || server.program().path != program)
     {
         server.kill();
@@ -111,7 +111,7 @@ pub async fn start_all(servers: &mut [Server], program: &Path) {
 }
 
 /// Replaces the directory of a stopped member with what etcdutl restores. The member keeps its ID.
-pub fn restore(server: &Server, etcd: &Etcd, snapshot: &str) {
+pub(super) fn restore(server: &Server, etcd: &Etcd, snapshot: &str) {
     fs::remove_dir_all(server.data_dir()).expect("ours");
     let mut flags = server.flags();
     let kept =
@@ -121,14 +121,14 @@ pub fn restore(server: &Server, etcd: &Etcd, snapshot: &str) {
 }
 
 /// Makes a follower skip the put of the key `skipped`. Returns its place.
-pub async fn diverge(servers: &mut [Server]) -> usize {
+pub(super) async fn diverge(servers: &mut [Server]) -> usize {
     let place = skip_entry(servers, "put skipped v").await;
     assert_eq!(etcdctl(&servers[place], "get skipped"), "", "the member has skipped the entry");
     place
 }
 
 /// Makes a follower skip a command of etcdctl, as etcd 3.5.0 can after a crash. Returns its place.
-pub async fn skip_entry(servers: &mut [Server], command: &str) -> usize {
+pub(super) async fn skip_entry(servers: &mut [Server], command: &str) -> usize {
     let lead = leader(servers).await;
     let place = (lead + 1) % servers.len();
     let mut client = servers[lead].client().await;
@@ -158,7 +158,7 @@ pub async fn skip_entry(servers: &mut [Server], command: &str) -> usize {
 }
 
 /// Stops a member whose database lacks `k=legacy`. etcd 3.5.1 accepts that write, and 3.5.30 refuses it.
-pub async fn leave_release_dependent_write_in_log(servers: &mut [Server], place: usize) {
+pub(super) async fn leave_release_dependent_write_in_log(servers: &mut [Server], place: usize) {
     let server = &mut servers[place];
     let mut client = server.client().await;
     client.lease.lease_grant(pb::LeaseGrantRequest { id: 9, ttl: 3_000 }).await.expect("a lease");

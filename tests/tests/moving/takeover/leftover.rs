@@ -38,7 +38,7 @@ fn start_cairn(server: &mut Server) {
 }
 
 /// A witness is ready too, and passes calls on. But it refuses this one.
-pub async fn wait_for_store(server: &Server, etcd: &Etcd) {
+pub(super) async fn wait_for_store(server: &Server, etcd: &Etcd) {
     let line = format!("--endpoints={} defrag", server.url());
     until("it has its own store", async || run(&etcd.etcdctl, &line).0 == 0).await;
 }

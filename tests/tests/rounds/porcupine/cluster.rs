@@ -30,9 +30,9 @@ use tokio::task::JoinSet;
 use super::record::{History, Request, Response, Session};
 use super::workload::{ClientProfile, SHORT_TTL_S, Workload, run_client};
 
-pub const VOTERS: usize = 3;
-pub const LEARNER: usize = VOTERS;
-pub const MEMBERS: usize = VOTERS + 1;
+pub(crate) const VOTERS: usize = 3;
+pub(crate) const LEARNER: usize = VOTERS;
+pub(crate) const MEMBERS: usize = VOTERS + 1;
 const CLIENTS: usize = 2 * MEMBERS;
 
 const SHORT_TIMERS: [&str; 2] = ["--heartbeat-interval=50", "--election-timeout=500"];
@@ -57,7 +57,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const EXPIRING_KEY: &str = "expiring";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Fault {
+pub(crate) enum Fault {
     Pause,
     Cut,
     CutInbound,
@@ -81,7 +81,7 @@ pub enum Fault {
     AllLinksCut,
 }
 
-pub struct Cluster {
+pub(crate) struct Cluster {
     /// The disks of the voters, if any. They are dropped first, because a member cannot end while its disk hangs.
     volumes: Vec<Volume>,
     members: Vec<Server>,
@@ -96,23 +96,26 @@ pub struct Cluster {
 
 impl Cluster {
     /// Starts the members and their clients. `None` after counting a skip.
-    pub async fn start(rng: ChaCha8Rng) -> Option<Cluster> {
+    pub(crate) async fn start(rng: ChaCha8Rng) -> Option<Cluster> {
         Cluster::start_with(rng, vec![Program::cairn(); MEMBERS]).await
     }
 
     /// Gives each member its own program.
-    pub async fn start_with(rng: ChaCha8Rng, programs: Vec<Program>) -> Option<Cluster> {
+    pub(crate) async fn start_with(rng: ChaCha8Rng, programs: Vec<Program>) -> Option<Cluster> {
         Cluster::start_on(rng, programs, Vec::new()).await
     }
 
     /// Also gives each voter a disk that can hang and lose its power.
-    pub async fn start_with_disks(rng: ChaCha8Rng) -> Option<Cluster> {
+    pub(crate) async fn start_with_disks(rng: ChaCha8Rng) -> Option<Cluster> {
         let volumes = (0..VOTERS).map(|_| Volume::format(FileSystem::Ext4, DISK_MIB));
         Cluster::start_on(rng, vec![Program::cairn(); MEMBERS], volumes.collect::<Option<_>>()?).await
     }
 
     /// Starts members with the default timers. Their clients come with [`Cluster::suffer_for`].
-    pub async fn start_for_patient_clients(rng: ChaCha8Rng, programs: Vec<Program>) -> Option<Cluster> {
+    pub(crate) async fn start_for_patient_clients(
+        rng: ChaCha8Rng,
+        programs: Vec<Program>,
+    ) -> Option<Cluster> {
         Cluster::found(rng, programs, Vec::new(), ClientProfile::PATIENT).await
     }
 
@@ -163,16 +166,16 @@ impl Cluster {
         self.clients.spawn(run_client(self.workload.clone(), session, rng));
     }
 
-    pub fn urls(&self) -> Vec<String> {
+    pub(crate) fn urls(&self) -> Vec<String> {
         self.members.iter().map(Server::url).collect()
     }
 
-    pub async fn move_leader(&self, voter: usize) {
+    pub(crate) async fn move_leader(&self, voter: usize) {
         move_leader(&self.members[..VOTERS], voter).await;
     }
 
     /// Runs one fault from its cause to its end. The clocks step at both.
-    pub async fn suffer(&mut self, fault: Fault) {
+    pub(crate) async fn suffer(&mut self, fault: Fault) {
         let keeps_serving =
             matches!(fault, Fault::LinkCut | Fault::DiskHang | Fault::DiskStalls | Fault::PowerFailure);
         let hits_leader = self.rng.random_ratio(2, 3);
@@ -206,7 +209,7 @@ impl Cluster {
     }
 
     /// Runs a client on each session, and one fault that lasts for `duration`.
-    pub async fn suffer_for(
+    pub(crate) async fn suffer_for(
         &mut self,
         duration: Duration,
         fault: Fault,
@@ -239,7 +242,7 @@ impl Cluster {
     }
 
     /// Cuts a member off, and records a serializable read there after the others have gone on.
-    pub async fn read_serializably_from_cut_off_member(&mut self) {
+    pub(crate) async fn read_serializably_from_cut_off_member(&mut self) {
         let member = self.rng.random_range(0..MEMBERS);
         self.cause(Fault::Cut, member);
         self.wait_for_revisions().await;
@@ -249,7 +252,7 @@ impl Cluster {
     }
 
     /// Stops the clients, and returns what they saw.
-    pub async fn finish(mut self) -> History {
+    pub(crate) async fn finish(mut self) -> History {
         let begin = Instant::now();
         let read = || Request::Single(RequestRange(get(EXPIRING_KEY)));
         while !self.call_until_answered(LEARNER, read).await.pairs[0].is_empty() {

@@ -29,7 +29,7 @@ use crate::rounds::mixed;
 const LANES: usize = 10;
 /// The deadlines of the clients, in Go's syntax. 0 means none.
 const TIMEOUTS: [&str; 2] = ["30s", "0"];
-pub const FAULT_MIN: Duration = Duration::from_secs(10);
+pub(crate) const FAULT_MIN: Duration = Duration::from_secs(10);
 const FAULT_MAX: Duration = Duration::from_secs(20);
 /// A member with the default flags gives up on a write after this time.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
@@ -53,7 +53,7 @@ const ROUTES: [Route; 5] = [
 
 /// How the clients reach the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Route {
+pub(crate) enum Route {
     Direct,
     /// Through `cairn grpc-proxy`.
     Proxy,
@@ -64,7 +64,7 @@ pub enum Route {
 }
 
 #[derive(Debug)]
-pub struct Plan {
+pub(crate) struct Plan {
     pub route: Route,
     pub fault: Fault,
     pub duration: Duration,
@@ -85,7 +85,7 @@ impl Plan {
     }
 
     /// Records a history. `None` after counting a skip.
-    pub async fn record(&self, seed: u64, rng: ChaCha8Rng) -> Option<History> {
+    pub(crate) async fn record(&self, seed: u64, rng: ChaCha8Rng) -> Option<History> {
         println!("history of CAIRN_SEED={seed}: {self:?}");
         let relay = tools::fixture("go-relay")?;
         let (programs, first_reachable) = match self.route {

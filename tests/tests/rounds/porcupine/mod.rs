@@ -6,10 +6,10 @@
 //!           2. only "Ok" passes. A search that Porcupine gives up fails the test.
 //! Never     uses Cairn's own checker of histories.
 
-pub mod cluster;
-pub mod go_clients;
-pub mod record;
-pub mod workload;
+pub(crate) mod cluster;
+pub(crate) mod go_clients;
+pub(crate) mod record;
+pub(crate) mod workload;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -35,14 +35,14 @@ const GRAY_FAULTS: [Fault; 5] =
     [Fault::DiskHang, Fault::LinkCut, Fault::DiskStalls, Fault::Throttling, Fault::WrongMtu];
 
 /// Returns the program in `tests/porcupine`. `None` after counting a skip.
-pub fn checker() -> Option<&'static Path> {
+pub(crate) fn checker() -> Option<&'static Path> {
     static PROGRAM: OnceLock<PathBuf> = OnceLock::new();
     let path = tools::fixture("porcupine")?;
     Some(PROGRAM.get_or_init(|| path))
 }
 
 /// Fails unless Porcupine's result is the expected one. It then keeps the history.
-pub fn assert_result(checker: &Path, history: &History, expected: &str, name: &str) {
+pub(crate) fn assert_result(checker: &Path, history: &History, expected: &str, name: &str) {
     let file = tempfile::Builder::new().prefix("cairn-history-").suffix(".json").tempfile().expect("a file");
     fs::write(file.path(), history.to_json().to_string()).expect("the file is ours");
     let output = Command::new(checker).arg(file.path()).output().expect("it was built");
@@ -66,7 +66,7 @@ fn faults_of(seed: u64, rng: &mut ChaCha8Rng) -> [Fault; 3] {
 
 /// Records the histories of consecutive seeds, and fails unless Porcupine accepts each. Returns all their operations,
 /// or `None` after counting a skip.
-pub fn check_histories(
+pub(crate) fn check_histories(
     lanes: usize,
     wanted: usize,
     record: impl AsyncFn(u64, ChaCha8Rng) -> Option<History> + Sync,

@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use tonic::{Code, Status};
 
 #[derive(Clone, Debug)]
-pub enum Request {
+pub(crate) enum Request {
     /// A put, a range or a delete by its own RPC.
     Single(request_op::Request),
     Txn(pb::TxnRequest),
@@ -28,7 +28,7 @@ pub enum Request {
 }
 
 #[derive(Clone, Default, Debug)]
-pub struct Response {
+pub(crate) struct Response {
     pub lease_not_found: bool,
     pub revision: i64,
     pub succeeded: bool,
@@ -37,7 +37,7 @@ pub struct Response {
 }
 
 #[derive(Clone, Debug)]
-pub struct Operation {
+pub(crate) struct Operation {
     pub client: usize,
     /// The number of the member that got the request, unless a Go client chose it.
     pub member: Option<usize>,
@@ -48,31 +48,36 @@ pub struct Operation {
 }
 
 #[derive(Clone)]
-pub struct History {
+pub(crate) struct History {
     pub operations: Vec<Operation>,
     pub events: Vec<Event>,
 }
 
-pub struct Recorder {
+pub(crate) struct Recorder {
     begin: Instant,
     operations: Mutex<Vec<Operation>>,
 }
 
 /// A client's connection to one member, or to a Go client.
 #[derive(Clone)]
-pub struct Session {
+pub(crate) struct Session {
     pub number: usize,
     pub member: Option<usize>,
     pub client: Client,
 }
 
 impl Recorder {
-    pub fn new() -> Recorder {
+    pub(crate) fn new() -> Recorder {
         Recorder { begin: Instant::now(), operations: Mutex::default() }
     }
 
     /// Returns the response, if one came in time.
-    pub async fn call(&self, session: &Session, request: Request, timeout: Duration) -> Option<Response> {
+    pub(crate) async fn call(
+        &self,
+        session: &Session,
+        request: Request,
+        timeout: Duration,
+    ) -> Option<Response> {
         let called = self.begin.elapsed();
         let result = tokio::time::timeout(timeout, send(session.client.clone(), request.clone())).await;
         let returned = self.begin.elapsed();
@@ -96,7 +101,7 @@ impl Recorder {
         operation.response
     }
 
-    pub fn operations(&self) -> Vec<Operation> {
+    pub(crate) fn operations(&self) -> Vec<Operation> {
         self.operations.lock().clone()
     }
 }
@@ -140,7 +145,7 @@ fn step_pairs(step: pb::ResponseOp) -> Vec<KeyValue> {
 }
 
 impl Request {
-    pub fn is_read(&self) -> bool {
+    pub(crate) fn is_read(&self) -> bool {
         matches!(self, Request::Single(request_op::Request::RequestRange(_)))
     }
 
@@ -176,7 +181,7 @@ impl Response {
 }
 
 impl History {
-    pub fn to_json(&self) -> Value {
+    pub(crate) fn to_json(&self) -> Value {
         json!({
             "operations": Value::from_iter(self.operations.iter().map(operation_json)),
             "events": Value::from_iter(self.events.iter().map(event_json)),

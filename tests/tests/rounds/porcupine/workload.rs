@@ -30,11 +30,11 @@ const KEYS_END: &str = "l";
 /// The clients use this many of the newest leases.
 const LEASES_USED: usize = 4;
 /// The cluster grants no shorter lease.
-pub const SHORT_TTL_S: i64 = 1;
+pub(crate) const SHORT_TTL_S: i64 = 1;
 const LONG_TTL_S: i64 = 600;
 
 /// How the clients of a history behave.
-pub struct ClientProfile {
+pub(crate) struct ClientProfile {
     timeouts_ms: &'static [u64],
     /// A client rests after some requests and after each failure, so that the history stays short.
     rest_max: Duration,
@@ -43,18 +43,18 @@ pub struct ClientProfile {
 
 impl ClientProfile {
     /// With the short timeouts a client gives up on writes that still take effect.
-    pub const HASTY: ClientProfile = ClientProfile {
+    pub(crate) const HASTY: ClientProfile = ClientProfile {
         timeouts_ms: &[1, 50, 400, 400, 2000, 2000, 2000, 2000],
         rest_max: Duration::from_millis(60),
         uses_leases: true,
     };
     /// The timeout only ends a call that hangs after the fault.
-    pub const PATIENT: ClientProfile =
+    pub(crate) const PATIENT: ClientProfile =
         ClientProfile { timeouts_ms: &[60_000], rest_max: Duration::from_secs(2), uses_leases: false };
 }
 
 /// What the clients of one history share.
-pub struct Workload {
+pub(crate) struct Workload {
     pub recorder: Recorder,
     /// The highest revision in a response.
     pub revision: AtomicI64,
@@ -68,7 +68,7 @@ pub struct Workload {
 }
 
 impl Workload {
-    pub fn new() -> Workload {
+    pub(crate) fn new() -> Workload {
         Workload {
             recorder: Recorder::new(),
             revision: AtomicI64::new(1),
@@ -80,17 +80,17 @@ impl Workload {
         }
     }
 
-    pub fn unique_id(&self) -> i64 {
+    pub(crate) fn unique_id(&self) -> i64 {
         self.next_id.fetch_add(1, Ordering::Relaxed)
     }
 
-    pub fn unique_put(&self, key: &str, lease: i64) -> request_op::Request {
+    pub(crate) fn unique_put(&self, key: &str, lease: i64) -> request_op::Request {
         RequestPut(pb::PutRequest { lease, prev_kv: true, ..put(key, format!("v{}", self.unique_id())) })
     }
 }
 
 /// Sends one request after the other until the workload is done.
-pub async fn run_client(workload: Arc<Workload>, session: Session, rng: ChaCha8Rng) {
+pub(crate) async fn run_client(workload: Arc<Workload>, session: Session, rng: ChaCha8Rng) {
     let mut generator = RequestGenerator { workload: &workload, rng, seen: BTreeMap::new() };
     while !workload.is_done.load(Ordering::Relaxed) {
         let request = generator.request();

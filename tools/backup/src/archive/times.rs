@@ -280,12 +280,8 @@ mod tests {
             loop {
                 for segment in search.segments() {
                     let SegmentId { from, to, .. } = segment;
-                    let mark = TimeMark {
-                        second: 1000 + to.revision,
-                        revision: from.revision,
-                        is_exact: true,
-                        ..Default::default()
-                    };
+                    let mark =
+                        TimeMark { second: 1000 + to.revision, revision: from.revision, is_exact: true };
                     let batches = vec![ChangeBatch { marks: vec![mark], ..Default::default() }];
                     search.note(&ObjectHeader::default(), ObjectContent { batches, compacted_parts: 0 });
                 }

@@ -250,15 +250,15 @@ pub(crate) mod tests {
     use super::*;
 
     /// A position whose index and second are its revision.
-    pub fn at(revision: i64) -> Position {
+    pub(crate) fn at(revision: i64) -> Position {
         Position { revision, index: revision as u64, time_ms: revision * 1000 }
     }
 
-    pub fn segment(from: i64, to: i64) -> SegmentId {
+    pub(crate) fn segment(from: i64, to: i64) -> SegmentId {
         SegmentId { from: Position { time_ms: 0, ..at(from) }, to: at(to), writer: 1 }
     }
 
-    pub fn line(bases: &[i64], segments: &[(i64, i64)]) -> LineCatalog {
+    pub(crate) fn line(bases: &[i64], segments: &[(i64, i64)]) -> LineCatalog {
         let mut line = LineCatalog::default();
         for base in bases.iter().map(|revision| BaseId { at: at(*revision), writer: 1 }) {
             [ObjectId::Part(base, 1), ObjectId::End(base, 1)].into_iter().for_each(|id| line.add(id, 1));
@@ -269,7 +269,7 @@ pub(crate) mod tests {
         line
     }
 
-    pub fn spans(line: &LineCatalog) -> Vec<(i64, i64)> {
+    pub(crate) fn spans(line: &LineCatalog) -> Vec<(i64, i64)> {
         line.spans().iter().map(|span| (span.from.revision, span.to.revision)).collect()
     }
 

@@ -205,8 +205,7 @@ mod tests {
 
     /// Compares a timeline that ends at index 50 with a cluster that has the same last write.
     fn continuity(saved_id: u64, history_id: Option<u64>, index: u64) -> Continuity {
-        let fingerprint =
-            Some(RevisionFingerprint { second: Some(1), checksum: Some(2), ..Default::default() });
+        let fingerprint = Some(RevisionFingerprint { second: Some(1), checksum: Some(2) });
         let at = Position { revision: 9, index: 50, time_ms: 0 };
         let batch = Some(ChangeBatch {
             state: Some(StateUpdate { index, ..Default::default() }),

@@ -10,49 +10,49 @@ use tokio::time::Instant;
 const START_MS: i64 = 1_800_000_000_000;
 
 #[derive(Clone, Copy)]
-pub struct TrueTime(Instant);
+pub(crate) struct TrueTime(Instant);
 
 impl TrueTime {
-    pub fn begin() -> TrueTime {
+    pub(crate) fn begin() -> TrueTime {
         TrueTime(Instant::now())
     }
 
-    pub fn now_ms(self) -> i64 {
+    pub(crate) fn now_ms(self) -> i64 {
         START_MS + self.0.elapsed().as_millis() as i64
     }
 
-    pub fn elapsed_days(self) -> u64 {
+    pub(crate) fn elapsed_days(self) -> u64 {
         self.0.elapsed().as_secs() / 86_400
     }
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Step {
+pub(crate) struct Step {
     pub true_ms: i64,
     pub by_ms: i64,
 }
 
 /// A true moment at which a clock has risen over a time.
 #[derive(Clone, Copy, Debug)]
-pub struct Passage {
+pub(crate) struct Passage {
     pub true_ms: i64,
     /// The clock was set over the time, and has not shown it.
     pub is_leap: bool,
 }
 
 #[derive(Clone, Default)]
-pub struct LeaderClock {
+pub(crate) struct LeaderClock {
     pub steps: Vec<Step>,
 }
 
 impl LeaderClock {
     /// Returns what the clock said at a true time.
-    pub fn at(&self, true_ms: i64) -> i64 {
+    pub(crate) fn at(&self, true_ms: i64) -> i64 {
         true_ms + self.steps.iter().filter(|step| step.true_ms <= true_ms).map(|step| step.by_ms).sum::<i64>()
     }
 
     /// Returns each passage over `time_ms` up to the true time `now_ms`.
-    pub fn passages(&self, time_ms: i64, now_ms: i64) -> Vec<Passage> {
+    pub(crate) fn passages(&self, time_ms: i64, now_ms: i64) -> Vec<Passage> {
         let mut passages = Vec::new();
         let mut since_ms = 0;
         let mut offset_ms = 0;

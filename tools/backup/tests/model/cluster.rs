@@ -31,11 +31,11 @@ const CHANGES_PER_PAGE: usize = 8;
 const RECORD_BYTES: i64 = 17;
 const HOLD_MS: i64 = 5_000;
 /// A member's view of the leader's clock is off by at most this.
-pub const SKEW_MS_MAX: i64 = 900;
+pub(crate) const SKEW_MS_MAX: i64 = 900;
 
-pub type SharedHistory = Rc<RefCell<History>>;
+pub(crate) type SharedHistory = Rc<RefCell<History>>;
 
-pub struct Member {
+pub(crate) struct Member {
     pub history: SharedHistory,
     process: u64,
     skew_ms: i64,
@@ -46,13 +46,13 @@ pub struct Member {
 }
 
 /// The endpoints of one cluster. After a fork its two members may have different histories.
-pub struct Site {
+pub(crate) struct Site {
     pub members: [Member; 2],
     pub rng: Rng,
 }
 
 /// One backup's way to a site.
-pub struct Connection {
+pub(crate) struct Connection {
     pub site: Rc<RefCell<Site>>,
     pub member: Cell<usize>,
     /// The history that has answered last.
@@ -60,7 +60,7 @@ pub struct Connection {
 }
 
 impl Member {
-    pub fn start(history: &SharedHistory, rng: &mut Rng) -> Member {
+    pub(crate) fn start(history: &SharedHistory, rng: &mut Rng) -> Member {
         Member {
             history: history.clone(),
             process: rng.u64(..),

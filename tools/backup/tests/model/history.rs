@@ -23,14 +23,14 @@ const KEYS: u8 = 12;
 const LEASES: i64 = 4;
 
 #[derive(Clone, Default, PartialEq, Debug)]
-pub struct State {
+pub(crate) struct State {
     pub pairs: Rc<Pairs>,
     pub leases: BTreeMap<i64, i64>,
     pub access: AccessRules,
 }
 
 #[derive(Clone, Debug)]
-pub struct Entry {
+pub(crate) struct Entry {
     pub index: u64,
     pub true_ms: i64,
     /// The second that the leader has put into it.
@@ -43,7 +43,7 @@ pub struct Entry {
     pub changes_access: bool,
 }
 
-pub struct History {
+pub(crate) struct History {
     pub time: TrueTime,
     pub clock: LeaderClock,
     pub cluster_id: u64,
@@ -60,7 +60,13 @@ pub struct History {
 
 impl History {
     /// Begins with a state that has no past, as a founding or a restore with a bump does.
-    pub fn begin(time: TrueTime, cluster_id: u64, family: usize, revision: i64, state: State) -> History {
+    pub(crate) fn begin(
+        time: TrueTime,
+        cluster_id: u64,
+        family: usize,
+        revision: i64,
+        state: State,
+    ) -> History {
         let mut changes = Vec::from_iter(state.pairs.values().map(|kv| MirrorChange {
             kv: kv.clone(),
             sub: 0,
@@ -95,7 +101,7 @@ impl History {
     }
 
     /// Returns a copy as it was after the entry at `place`, with the same id.
-    pub fn copy_up_to(&self, place: usize) -> History {
+    pub(crate) fn copy_up_to(&self, place: usize) -> History {
         let log = self.log[..=place].to_vec();
         let revision = log[place].revision;
         let mut timeline = Timeline::default();
@@ -121,12 +127,12 @@ impl History {
     }
 
     /// Returns what `--force-new-cluster` and `recover` make: the same Raft log, without the id.
-    pub fn fork(&self, family: usize) -> History {
+    pub(crate) fn fork(&self, family: usize) -> History {
         History { id: 0, family, ..self.copy_up_to(self.log.len() - 1) }
     }
 
     /// Returns what `snapshot restore` makes: the same revisions, with a new Raft log and without times.
-    pub fn through_snapshot(&self, family: usize) -> History {
+    pub(crate) fn through_snapshot(&self, family: usize) -> History {
         let Entry { revision, state, .. } = self.last().clone();
         History {
             changes: self.changes.clone(),
@@ -136,15 +142,15 @@ impl History {
         }
     }
 
-    pub fn last(&self) -> &Entry {
+    pub(crate) fn last(&self) -> &Entry {
         self.log.last().expect("a history has a first entry")
     }
 
-    pub fn clock_ms(&self) -> i64 {
+    pub(crate) fn clock_ms(&self) -> i64 {
         self.clock.at(self.time.now_ms())
     }
 
-    pub fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         let entry = |entry: &Entry| {
             let Entry { index, true_ms, revision, state, .. } = entry;
             format!(
@@ -157,7 +163,7 @@ impl History {
     }
 
     /// Returns the pairs at a revision, also if it is older than the Raft log.
-    pub fn pairs_at(&self, revision: i64) -> Pairs {
+    pub(crate) fn pairs_at(&self, revision: i64) -> Pairs {
         let mut pairs = Pairs::new();
         for MirrorChange { kv, delete, .. } in
             self.changes.iter().filter(|each| each.kv.mod_revision <= revision)
@@ -172,7 +178,7 @@ impl History {
     }
 
     /// Appends an entry that changes nothing so far.
-    pub fn append(&mut self) -> &mut Entry {
+    pub(crate) fn append(&mut self) -> &mut Entry {
         self.append_in(self.clock_ms().div_euclid(1000))
     }
 
@@ -192,7 +198,7 @@ impl History {
     }
 
     /// A leader stamps both sides of a step back.
-    pub fn set_clock(&mut self, by_ms: i64) {
+    pub(crate) fn set_clock(&mut self, by_ms: i64) {
         let before = self.clock_ms().div_euclid(1000);
         self.clock.steps.push(Step { true_ms: self.time.now_ms(), by_ms });
         if self.clock_ms().div_euclid(1000) < before {
@@ -201,13 +207,13 @@ impl History {
         }
     }
 
-    pub fn compact(&mut self, rng: &mut Rng) {
+    pub(crate) fn compact(&mut self, rng: &mut Rng) {
         let revision = self.append().revision;
         self.compact_revision = self.compact_revision.max(revision - rng.i64(0..4)).max(1);
     }
 
     /// Applies one request of a client.
-    pub fn write(&mut self, rng: &mut Rng) {
+    pub(crate) fn write(&mut self, rng: &mut Rng) {
         let state = self.last().state.clone();
         let lease = rng.i64(1..=LEASES);
         match rng.u8(0..12) {

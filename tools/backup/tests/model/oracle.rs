@@ -18,7 +18,7 @@ use std::{collections::BTreeMap, ops::RangeInclusive};
 /// A cluster notes each step back up to this size. After a larger one it cannot tell a leap from a pause.
 const NOTED_STEP_MS_MAX: i64 = 3_590_000;
 
-pub struct Question {
+pub(crate) struct Question {
     pub goal: Option<Moment>,
     pub true_ms: i64,
     /// The last entry that the timeline had by then. It is 0 if the timeline has lost objects, which may have recorded
@@ -29,14 +29,14 @@ pub struct Question {
 }
 
 #[derive(Debug)]
-pub struct Answer {
+pub(crate) struct Answer {
     pub revision: i64,
     pub pairs: Pairs,
     /// The leases and the access rules, unless only keys were asked for, or the reader has reported a doubt.
     pub state: Option<(BTreeMap<i64, i64>, AccessRules)>,
 }
 
-pub fn check(history: &History, question: &Question, answer: &Answer) -> Result<(), String> {
+pub(crate) fn check(history: &History, question: &Question, answer: &Answer) -> Result<(), String> {
     if answer.revision > history.last().revision || answer.pairs != history.pairs_at(answer.revision) {
         return Err(format!("revision {} has other keys", answer.revision));
     }

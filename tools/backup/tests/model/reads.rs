@@ -34,7 +34,7 @@ use std::{path::Path, rc::Rc, sync::Arc};
 /// Retention cannot tell a step forward up to this size from time that has passed.
 const UNNOTICED_STEP_MS_MAX: i64 = 90_000;
 
-pub struct Restored {
+pub(crate) struct Restored {
     answer: Answer,
     /// Where a cluster on it would begin.
     pub revision: i64,
@@ -42,11 +42,10 @@ pub struct Restored {
 }
 
 fn options(goal: Option<Moment>, keys: &[usize]) -> ReadOptions {
-    let mut options = ReadOptions::default();
-    options.goal = goal;
-    options.decoder = ObjectDecoder::with_identities(
+    let decoder = ObjectDecoder::with_identities(
         keys.iter().map(|key| Box::new(identities()[*key].clone()) as _).collect(),
     );
+    let mut options = ReadOptions { goal, decoder, ..ReadOptions::default() };
     // Only `undo` asks for a time ago here, with the clock of its cluster.
     options.now_ms = Some(0);
     options
@@ -153,7 +152,7 @@ impl World {
     }
 
     /// Restores any point of any history that has a backup.
-    pub async fn restore_any(&mut self) -> Result<Option<Restored>, String> {
+    pub(crate) async fn restore_any(&mut self) -> Result<Option<Restored>, String> {
         let Some(point) = self.rng.choice(&self.notes.borrow().points).cloned() else { return Ok(None) };
         let goal = if self.rng.u8(..6) == 0 { None } else { Some(self.draw_goal(&point.history)) };
         let restored = self.restore(&point, goal, &[0, 1]).await?.ok();
@@ -166,7 +165,7 @@ impl World {
     }
 
     /// Reads keys as `undo --from` does at a cluster, while backups continue.
-    pub async fn undo(&mut self, history: SharedHistory) -> Result<(), String> {
+    pub(crate) async fn undo(&mut self, history: SharedHistory) -> Result<(), String> {
         let goal =
             if self.rng.u8(..4) == 0 { Moment::Ago(self.rng.i64(1..400)) } else { self.draw_goal(&history) };
         let cluster =
@@ -188,7 +187,7 @@ impl World {
     }
 
     /// The point of a backup that reports no trouble must restore with its key.
-    pub async fn restore_healthy(&self, point: &SavedPoint, key: Option<usize>) -> Result<(), String> {
+    pub(crate) async fn restore_healthy(&self, point: &SavedPoint, key: Option<usize>) -> Result<(), String> {
         // A backup finds altered bytes only by chance.
         if self.target.objects().altered_lines.contains(&point.line) {
             return Ok(());
@@ -200,7 +199,7 @@ impl World {
     }
 
     /// The oldest point that a backup has reported within the window of retention must restore.
-    pub async fn restore_in_window(&self) -> Result<(), String> {
+    pub(crate) async fn restore_in_window(&self) -> Result<(), String> {
         let is_promised = |point: &&SavedPoint| {
             let history = point.history.borrow();
             let steps = history

@@ -24,7 +24,7 @@ use std::{
 };
 use tokio::time::{Instant, sleep};
 
-pub struct Objects {
+pub(crate) struct Objects {
     by_path: BTreeMap<String, Bytes>,
     rng: Rng,
     pub away_until: Instant,
@@ -36,14 +36,14 @@ pub struct Objects {
 }
 
 #[derive(Clone)]
-pub struct Target {
+pub(crate) struct Target {
     objects: Arc<Mutex<Objects>>,
     /// If not, each request succeeds at once.
     is_far: bool,
 }
 
 impl Target {
-    pub fn new(rng: Rng) -> Target {
+    pub(crate) fn new(rng: Rng) -> Target {
         let objects = Objects {
             by_path: BTreeMap::new(),
             rng,
@@ -55,16 +55,16 @@ impl Target {
         Target { objects: Arc::new(Mutex::new(objects)), is_far: true }
     }
 
-    pub fn far(&self) -> BackupStorage {
+    pub(crate) fn far(&self) -> BackupStorage {
         BackupStorage::new(Arc::new(self.clone()), "target")
     }
 
     /// Simulated time stands still while a thread builds a store, so a restore needs this view.
-    pub fn near(&self) -> BackupStorage {
+    pub(crate) fn near(&self) -> BackupStorage {
         BackupStorage::new(Arc::new(Target { is_far: false, ..self.clone() }), "target")
     }
 
-    pub fn objects(&self) -> MutexGuard<'_, Objects> {
+    pub(crate) fn objects(&self) -> MutexGuard<'_, Objects> {
         self.objects.lock()
     }
 
@@ -95,7 +95,7 @@ impl Target {
 }
 
 impl Objects {
-    pub fn names(&self) -> impl Iterator<Item = ObjectName> {
+    pub(crate) fn names(&self) -> impl Iterator<Item = ObjectName> {
         self.by_path.keys().filter_map(|path| path.parse().ok())
     }
 
@@ -107,12 +107,12 @@ impl Objects {
     }
 
     /// Returns the end of the newest segment of a timeline.
-    pub fn end_of(&self, line: LineId) -> Position {
+    pub(crate) fn end_of(&self, line: LineId) -> Position {
         self.segments(line).map(|segment| segment.to).max().unwrap_or_default()
     }
 
     /// Returns the revisions of a timeline whose next one no segment has. In a damaged timeline, that may be any.
-    pub fn last_revisions(&self, line: LineId) -> Vec<i64> {
+    pub(crate) fn last_revisions(&self, line: LineId) -> Vec<i64> {
         let ranges =
             Vec::from_iter(self.segments(line).map(|segment| segment.from.revision..segment.to.revision));
         let ends = ranges.iter().map(|range| range.end);
@@ -123,7 +123,7 @@ impl Objects {
     }
 
     /// Does one harm, mostly to a new object. Returns what it was.
-    pub fn damage(&mut self) -> String {
+    pub(crate) fn damage(&mut self) -> String {
         let names = Vec::from_iter(self.names());
         let Some(other) = self.rng.choice(&names).copied() else { return String::new() };
         let of_line = Vec::from_iter(names.iter().filter(|name| name.0 == other.0));
@@ -150,7 +150,7 @@ impl Objects {
         format!("{harm} {path}")
     }
 
-    pub fn add_foreign(&mut self) {
+    pub(crate) fn add_foreign(&mut self) {
         let near = self.rng.choice(Vec::from_iter(self.by_path.keys())).cloned().unwrap_or_default();
         let path = match self.rng.u8(..3) {
             0 => "lost+found/file".to_owned(),

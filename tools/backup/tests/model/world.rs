@@ -33,7 +33,7 @@ use tokio::{
 const EVENTS: usize = 150;
 const SITES_MAX: usize = 3;
 const BACKUPS_MAX: usize = 3;
-pub const KEEP_FOR: Duration = Duration::from_secs(600);
+pub(crate) const KEEP_FOR: Duration = Duration::from_secs(600);
 /// A backup lists its timeline within this time, and then saves a base if it must.
 const SURVEY_TIME: Duration = Duration::from_secs(700);
 const DAY_MS: i64 = 86_400_000;
@@ -79,14 +79,14 @@ const WEIGHTS: &[(Event, u32)] = &[
 
 /// Two keys of age. Their bytes decide nothing.
 #[expect(deprecated, reason = "most keys of age are classic ones")]
-pub fn identities() -> &'static [Identity; 2] {
+pub(crate) fn identities() -> &'static [Identity; 2] {
     static IDENTITIES: OnceLock<[Identity; 2]> = OnceLock::new();
     IDENTITIES.get_or_init(|| [Identity::generate(), Identity::generate()])
 }
 
 /// A point that a backup has reported.
 #[derive(Clone)]
-pub struct SavedPoint {
+pub(crate) struct SavedPoint {
     pub line: LineId,
     pub history: SharedHistory,
     pub revision: i64,
@@ -96,7 +96,7 @@ pub struct SavedPoint {
 
 /// What the backups have reported.
 #[derive(Default)]
-pub struct Notes {
+pub(crate) struct Notes {
     counts: Counts,
     pub points: Vec<SavedPoint>,
     /// Each timeline with a history that a backup has saved into it.
@@ -105,7 +105,7 @@ pub struct Notes {
 
 impl Notes {
     /// Returns the histories in the timeline of a point that no id distinguishes from its own.
-    pub fn same_family_in(&self, point: &SavedPoint) -> Vec<SharedHistory> {
+    pub(crate) fn same_family_in(&self, point: &SavedPoint) -> Vec<SharedHistory> {
         let family = point.history.borrow().family;
         let chains = self
             .chains
@@ -148,7 +148,7 @@ impl Drop for RunningBackup {
     }
 }
 
-pub struct World {
+pub(crate) struct World {
     pub rng: Rng,
     pub time: TrueTime,
     pub target: Target,
@@ -170,7 +170,7 @@ fn trace(time: TrueTime, text: impl FnOnce() -> String) {
 }
 
 impl World {
-    pub async fn play(seed: u64) -> Result<Counts, String> {
+    pub(crate) async fn play(seed: u64) -> Result<Counts, String> {
         let mut rng = Rng::with_seed(seed);
         let mut world = World {
             time: TrueTime::begin(),
@@ -202,7 +202,7 @@ impl World {
         Ok(world.notes.take().counts)
     }
 
-    pub fn count(&self, what: impl Into<String>) {
+    pub(crate) fn count(&self, what: impl Into<String>) {
         *self.notes.borrow_mut().counts.entry(what.into()).or_default() += 1;
     }
 

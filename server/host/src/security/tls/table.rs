@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, time::Duration};
 const TABLE: &str = include_str!("../../../../../tests/data/certificates.tsv");
 
 /// A chain of certificates with Go's verdict.
-pub struct ChainCase {
+pub(super) struct ChainCase {
     pub rule: &'static str,
     /// `client`, or the host name at which a server is dialled.
     pub end: &'static str,
@@ -22,7 +22,7 @@ pub struct ChainCase {
 }
 
 /// Returns the time at which all chains are verified, and the chains.
-pub fn table() -> (UnixTime, Vec<ChainCase>) {
+pub(super) fn table() -> (UnixTime, Vec<ChainCase>) {
     let mut now = 0;
     let mut known = BTreeMap::new();
     let mut rows = Vec::new();
@@ -43,7 +43,7 @@ pub fn table() -> (UnixTime, Vec<ChainCase>) {
 }
 
 /// Returns the private key of a certificate with an Ed25519 key. It is made from the name of the subject.
-pub fn key_of(name: &str) -> PrivateKeyDer<'static> {
+pub(super) fn key_of(name: &str) -> PrivateKeyDer<'static> {
     const HEAD: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
     let seed = Sha256::digest(format!("{name}false"));
     PrivateKeyDer::Pkcs8([HEAD, &seed[..]].concat().into())

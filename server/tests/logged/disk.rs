@@ -5,8 +5,7 @@
 //! Holds     in every case, acknowledged data is still there afterwards.
 //! Never     sleeps: it waits for the expected event, within a time limit.
 
-mod log_lines;
-
+use crate::log_lines;
 use cairn::{
     api::{ApiState, ListenerRole, web},
     config::{

@@ -4,8 +4,7 @@
 //! Owns      a member whose store was damaged while it was stopped.
 //! Never     sleeps: it waits for the member's reports, within a time limit.
 
-mod log_lines;
-
+use crate::log_lines;
 use bytes::Bytes;
 use cairn_engine::ScrubStep;
 use cairn_member::{Member, MemberOptions, Observer, track_writes};
