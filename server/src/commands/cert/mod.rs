@@ -6,13 +6,13 @@
 //!           the command line is wrong.
 //! Never     contacts a member: a running member notices itself that its files have changed.
 
-mod authority;
+mod directory;
 mod revoked;
 mod secrets;
 
-use authority::{CertificateAuthority, CertificatePurpose, StoredCertificate, paths};
 use cairn_common::syntax::parse_list;
 use cairn_host::security::tls::load::TlsError;
+use directory::{CertificateAuthority, CertificatePurpose, StoredCertificate, paths};
 use rustls::pki_types::ServerName;
 use secrets::{ReleaseSecrets, SecretsError};
 use serde_json::json;

@@ -8,7 +8,7 @@
 //!           2. a secret that trusts another CA is never changed.
 //! Never     writes a key to a file or to its output.
 
-use super::authority::CertificatePurpose;
+use super::directory::CertificatePurpose;
 use crate::kubernetes::{ApplyMode, KubernetesError, ObjectPath};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use cairn_host::security::{
