@@ -1,6 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! An operator's own certificate authority (CA): its certificate and key in a directory, with the certificates it has
-//! issued.
+//! The directory of `cairn cert`: an operator's own CA, and the certificates that it has issued.
 //!
 //! Owns      `ca.pem` and `ca.key`, `NAME.pem` and `NAME.key` for each name, and `rotated`, which holds the rotated
 //!           certificates that are still valid.
@@ -9,24 +8,23 @@
 //!              sees that they do not match, and keeps the pair that it has;
 //!           3. no key is written into a directory that other users can change;
 //!           4. no new certificate expires later than the CA.
-//! Never     prints.
 
 use super::revoked::RevocationList;
 use crate::config::encoding;
-use base64::{Engine as _, engine::general_purpose::STANDARD};
 use cairn_common::syntax::UnknownName;
 use cairn_host::security::{
-    pki::params::{self, unusable},
+    pki::{
+        authority::{Authority, pem_of},
+        params, parse_key,
+        renewal::new_key,
+    },
     tls::{
         load::{TlsError, certificates},
         self_signed::put,
     },
 };
-use cairn_tls::{
-    explain_unusable_private_key,
-    x509::{self, CertificateInfo, DAY_S, KeyPurposes},
-};
-use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair};
+use cairn_tls::x509::{self, CertificateInfo, DAY_S, KeyPurposes};
+use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, KeyPair};
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use std::{
     fs::{self, DirBuilder},
@@ -116,11 +114,12 @@ impl StoredCertificate {
     }
 }
 
-/// The CA of a directory.
-pub(crate) struct CertificateAuthority {
+/// A directory that has a CA.
+pub(crate) struct CertificateDir {
     dir: PathBuf,
-    issuer: Issuer<'static, KeyPair>,
-    own: CertificateInfo,
+    authority: Authority,
+    /// The subject and the expiry of the CA.
+    authority_info: CertificateInfo,
     revoked: RevocationList,
 }
 
@@ -129,9 +128,9 @@ pub(super) fn paths(dir: &Path, name: &str) -> (PathBuf, PathBuf) {
     (dir.join(format!("{name}.pem")), dir.join(format!("{name}.key")))
 }
 
-impl CertificateAuthority {
+impl CertificateDir {
     /// Creates a CA in a directory that has none.
-    pub(super) fn init(dir: &Path, common_name: &str, days: u32) -> Result<CertificateAuthority, TlsError> {
+    pub(super) fn init(dir: &Path, common_name: &str, days: u32) -> Result<CertificateDir, TlsError> {
         DirBuilder::new()
             .recursive(true)
             .mode(0o700)
@@ -141,35 +140,30 @@ impl CertificateAuthority {
         check_absent(dir, NAME)?;
         let mut params = params::authority(common_name);
         valid_for(&mut params, days);
-        let key = KeyPair::generate().map_err(unusable)?;
-        let cert = params.self_signed(&key).map_err(unusable)?;
-        store(dir, NAME, &cert.pem(), &key)?;
-        let mut authority = Self::open(dir)?;
+        let authority = Authority::self_signed(&params)?;
+        store(dir, NAME, &authority.pem(), authority.key())?;
+        let mut opened = Self::open(dir)?;
         // Written now, so that members can use the file from their first start on.
-        authority.write_revoked()?;
-        Ok(authority)
+        opened.write_revoked()?;
+        Ok(opened)
     }
 
     /// Opens the CA of a directory.
-    pub(super) fn open(dir: &Path) -> Result<CertificateAuthority, TlsError> {
+    pub(super) fn open(dir: &Path) -> Result<CertificateDir, TlsError> {
         check_not_writable_by_others(dir, OTHERS)?;
-        let (cert, key) = paths(dir, NAME);
-        let pem = read(&cert)?;
-        let key_pem = read(&key)?;
-        let pair = KeyPair::from_pem(&key_pem).map_err(|_| TlsError::Content {
-            file: key,
-            why: explain_unusable_private_key(key_pem.as_bytes()),
-        })?;
-        let issuer = Issuer::from_ca_cert_pem(&pem, pair)
-            .map_err(|_| TlsError::Content { file: cert.clone(), why: "no CA certificate in PEM".into() })?;
-        let own = read_info(&cert)?;
-        let revoked = RevocationList::open(dir, &own.subject)?;
-        Ok(CertificateAuthority { dir: dir.to_path_buf(), issuer, own, revoked })
+        let (cert_file, key_file) = paths(dir, NAME);
+        let pem = read(&cert_file)?;
+        let key = parse_key(&read(&key_file)?, &key_file)?;
+        let authority = Authority::from_pem(&pem, key)
+            .ok_or_else(|| TlsError::Content { file: cert_file, why: "no CA certificate in PEM".into() })?;
+        let authority_info = authority.info();
+        let revoked = RevocationList::open(dir, &authority_info.subject)?;
+        Ok(CertificateDir { dir: dir.to_path_buf(), authority, authority_info, revoked })
     }
 
     /// Returns true if a renewal cannot make the certificate last longer.
     pub(super) fn limits(&self, stored: &StoredCertificate) -> bool {
-        stored.facts.not_after_s >= self.own.not_after_s
+        stored.facts.not_after_s >= self.authority_info.not_after_s
     }
 
     /// Issues a certificate for a name that has none, or whose certificate is revoked.
@@ -214,7 +208,7 @@ impl CertificateAuthority {
     }
 
     fn write_revoked(&mut self) -> Result<(), TlsError> {
-        self.revoked.write(&self.issuer, self.own.not_after_s)
+        self.revoked.write(&self.authority)
     }
 
     fn rotated_file(&self) -> PathBuf {
@@ -236,7 +230,7 @@ impl CertificateAuthority {
     fn keep_rotated(&self, name: &str) -> Result<(), TlsError> {
         let mut all: Vec<_> = self.rotated()?.into_iter().map(|(der, _)| der).collect();
         all.extend(certificates(&paths(&self.dir, name).0)?.into_iter().next());
-        let text: String = all.iter().map(|der| pem(der)).collect();
+        let text: String = all.iter().map(|der| pem_of(der)).collect();
         let file = self.rotated_file();
         put(&file, text.as_bytes()).map_err(|source| TlsError::Write { file, source })
     }
@@ -249,7 +243,7 @@ impl CertificateAuthority {
         hosts: &[String],
         days: u32,
     ) -> Result<(), TlsError> {
-        if self.own.days_left(SystemTime::now()) < 0 {
+        if self.authority_info.days_left(SystemTime::now()) < 0 {
             return Err(TlsError::Unusable(format!(
                 "the authority {} has ended: make another with `cairn cert init --dir=NEW`",
                 paths(&self.dir, NAME).0.display()
@@ -257,11 +251,11 @@ impl CertificateAuthority {
         }
         let mut params = params::leaf(common_name, purpose.uses(), hosts)?;
         valid_for(&mut params, days);
-        let authority_end = UNIX_EPOCH + Duration::from_secs(self.own.not_after_s.unsigned_abs());
+        let authority_end = UNIX_EPOCH + Duration::from_secs(self.authority_info.not_after_s.unsigned_abs());
         params.not_after = params.not_after.min(authority_end.into());
-        let key = KeyPair::generate().map_err(unusable)?;
-        let cert = params.signed_by(&key, &self.issuer).map_err(unusable)?;
-        store(&self.dir, name, &cert.pem(), &key)
+        let key = new_key()?;
+        let cert = self.authority.sign(&params, &key)?;
+        store(&self.dir, name, &cert, &key)
     }
 
     /// Lists the certificates of the directory by name, the CA's own last.
@@ -281,16 +275,10 @@ impl CertificateAuthority {
     fn read_certificate(&self, name: String) -> Result<StoredCertificate, TlsError> {
         let facts = read_info(&paths(&self.dir, &name).0)?;
         let purpose = CertificatePurpose::from_uses(facts.uses);
-        let ours = name != NAME && facts.issuer == self.own.subject;
+        let ours = name != NAME && facts.issuer == self.authority_info.subject;
         let revoked = ours && self.revoked.contains(&facts.serial);
         Ok(StoredCertificate { name, facts, purpose, ours, revoked })
     }
-}
-
-fn pem(der: &[u8]) -> String {
-    let text = STANDARD.encode(der);
-    let lines = text.as_bytes().chunks(64).map(|line| String::from_utf8_lossy(line) + "\n");
-    format!("-----BEGIN CERTIFICATE-----\n{}-----END CERTIFICATE-----\n", lines.collect::<String>())
 }
 
 /// The certificate expires a little later, so that machines whose clocks are ahead accept it for all its days.

@@ -12,7 +12,7 @@ mod secrets;
 
 use cairn_common::syntax::parse_list;
 use cairn_host::security::tls::load::TlsError;
-use directory::{CertificateAuthority, CertificatePurpose, StoredCertificate, paths};
+use directory::{CertificateDir, CertificatePurpose, StoredCertificate, paths};
 use rustls::pki_types::ServerName;
 use secrets::{ReleaseSecrets, SecretsError};
 use serde_json::json;
@@ -264,45 +264,44 @@ fn execute(options: &CertOptions) -> Result<String, CertError> {
     }
     match command {
         CertCommand::Init { name } => {
-            let authority = CertificateAuthority::init(dir, name, *days)?;
-            print(dir, authority.list()?, |_| "made", *json)
+            let certs = CertificateDir::init(dir, name, *days)?;
+            print(dir, certs.list()?, |_| "made", *json)
         }
         CertCommand::Issue { purpose, name, hosts } => {
-            let authority = CertificateAuthority::open(dir)?;
-            authority.issue(name, *purpose, hosts, *days)?;
-            let mut made = authority.list()?;
+            let certs = CertificateDir::open(dir)?;
+            certs.issue(name, *purpose, hosts, *days)?;
+            let mut made = certs.list()?;
             made.retain(|found| found.name == *name);
-            let done =
-                |found: &StoredCertificate| if is_cut(&authority, found, *days) { CUT } else { "made" };
+            let done = |found: &StoredCertificate| if is_cut(&certs, found, *days) { CUT } else { "made" };
             print(dir, made, done, *json)
         }
         CertCommand::Rotate { within } => {
-            let authority = CertificateAuthority::open(dir)?;
+            let certs = CertificateDir::open(dir)?;
             let mut fresh = Vec::new();
-            for found in authority.list()? {
+            for found in certs.list()? {
                 let is_due = found.ours && !found.revoked && found.days() < i64::from(*within);
                 if is_due
-                    && !authority.limits(&found)
+                    && !certs.limits(&found)
                     && let Some(purpose) = found.purpose
                 {
-                    authority.rotate(&found, purpose, *days)?;
+                    certs.rotate(&found, purpose, *days)?;
                     fresh.push(found.name);
                 }
             }
             let done = |found: &StoredCertificate| match found {
-                _ if fresh.contains(&found.name) && is_cut(&authority, found, *days) => CUT,
+                _ if fresh.contains(&found.name) && is_cut(&certs, found, *days) => CUT,
                 _ if fresh.contains(&found.name) => "made anew",
                 _ if found.revoked => "left: revoked",
                 _ if found.name != "ca" && !found.ours => "left: of another authority",
                 _ if found.days() < i64::from(*within) => "ends soon: cairn cert init in another directory",
                 _ => "left",
             };
-            print(dir, authority.list()?, done, *json)
+            print(dir, certs.list()?, done, *json)
         }
         CertCommand::Revoke { names } => {
-            let mut authority = CertificateAuthority::open(dir)?;
-            authority.revoke(names)?;
-            let mut all = authority.list()?;
+            let mut certs = CertificateDir::open(dir)?;
+            certs.revoke(names)?;
+            let mut all = certs.list()?;
             all.retain(|found| names.contains(&found.name));
             eprintln!(
                 "Note: a member that does not read {0} still accepts what is revoked there. Copy {0} beside its \
@@ -317,8 +316,8 @@ fn execute(options: &CertOptions) -> Result<String, CertError> {
 }
 
 /// Returns true if the CA's expiry has made a new certificate's lifetime shorter than `days`.
-fn is_cut(authority: &CertificateAuthority, found: &StoredCertificate, days: u32) -> bool {
-    authority.limits(found) && found.days() < i64::from(days)
+fn is_cut(certs: &CertificateDir, found: &StoredCertificate, days: u32) -> bool {
+    certs.limits(found) && found.days() < i64::from(days)
 }
 
 /// Prints a line for each certificate.

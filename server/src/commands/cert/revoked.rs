@@ -5,12 +5,15 @@
 //! Holds     a revoked certificate stays revoked. CRLs of other CAs in the file stay as they are.
 //! Never     decides which certificates to revoke.
 
-use cairn_host::security::tls::{
-    load::{NOT_REVOCATION_LISTS, TlsError},
-    self_signed::put,
+use cairn_host::security::{
+    pki::authority::Authority,
+    tls::{
+        load::{NOT_REVOCATION_LISTS, TlsError},
+        self_signed::put,
+    },
 };
 use cairn_tls::x509;
-use rcgen::{CertificateRevocationListParams, Issuer, KeyIdMethod, KeyPair, RevokedCertParams, SerialNumber};
+use rcgen::{CertificateRevocationListParams, KeyIdMethod, RevokedCertParams, SerialNumber};
 use std::{
     collections::BTreeMap,
     fs, io,
@@ -76,7 +79,7 @@ impl RevocationList {
     ///
     /// # Errors
     /// If the file cannot be written.
-    pub(super) fn write(&mut self, issuer: &Issuer<'_, KeyPair>, ends_s: i64) -> Result<(), TlsError> {
+    pub(super) fn write(&mut self, authority: &Authority) -> Result<(), TlsError> {
         let at = |seconds: u64| (UNIX_EPOCH + Duration::from_secs(seconds)).into();
         let entry = |(serial, since_s): (&Vec<u8>, &u64)| RevokedCertParams {
             serial_number: SerialNumber::from_slice(serial),
@@ -87,13 +90,13 @@ impl RevocationList {
         self.number += 1;
         let list = CertificateRevocationListParams {
             this_update: SystemTime::now().into(),
-            next_update: at(u64::try_from(ends_s).unwrap_or_default()),
+            next_update: at(u64::try_from(authority.info().not_after_s).unwrap_or_default()),
             crl_number: SerialNumber::from(self.number),
             issuing_distribution_point: None,
             revoked_certs: self.since_s.iter().map(entry).collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        let list = list.signed_by(issuer);
+        let list = authority.issuer().and_then(|issuer| list.signed_by(&issuer));
         let list = list
             .map_err(|error| TlsError::Unusable(format!("cannot make {}: {error}", self.file.display())))?;
         let bytes = [list.der().as_ref(), self.foreign.as_slice()].concat();

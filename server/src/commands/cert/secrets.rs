@@ -12,11 +12,11 @@ use super::directory::CertificatePurpose;
 use crate::kubernetes::{ApplyMode, KubernetesError, ObjectPath};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use cairn_host::security::{
-    pki::params::{self, unusable},
+    pki::{authority::Authority, params, renewal::new_key},
     tls::load::TlsError,
 };
 use cairn_tls::x509::{self, CertificateInfo, DAY_S};
-use rcgen::{Issuer, KeyPair};
+use rcgen::KeyPair;
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use serde_json::{Value, json};
 use std::{
@@ -70,12 +70,6 @@ struct WantedCertificate<'a> {
     hosts: &'a [String],
 }
 
-struct ReleaseCa {
-    pem: String,
-    public_key: Vec<u8>,
-    issuer: Issuer<'static, KeyPair>,
-}
-
 impl ReleaseSecrets {
     /// Runs until a signal ends the process, or a check fails. The kubelet then restarts it, and shows the failure.
     pub(crate) fn keep_current(&self, days: u32) -> Result<Infallible, SecretsError> {
@@ -115,11 +109,12 @@ impl ReleaseSecrets {
     }
 
     async fn check(&self, days: u32) -> Result<(), SecretsError> {
-        let ca = self.find_or_create_ca().await?;
+        let (ca, ca_pem) = self.find_or_create_ca().await?;
+        let ca_key = x509::public_key(&ca.certificate).expect("a CA's certificate has been parsed");
         for wanted in self.wanted() {
             let name = self.secret_name(wanted.common_name);
             if let Some(secret) = path_of(&name).get().await? {
-                if public_key(&secret, "ca.crt").as_ref() != Some(&ca.public_key) {
+                if public_key(&secret, "ca.crt").as_ref() != Some(&ca_key) {
                     return Err(SecretsError::OtherCa(name, self.secret_name("ca")));
                 }
                 let has_mark = |mark| secret["metadata"]["annotations"].get(mark).is_some();
@@ -131,14 +126,15 @@ impl ReleaseSecrets {
             }
             let mut params = params::leaf(wanted.common_name, wanted.purpose.uses(), wanted.hosts)?;
             params::valid_until(&mut params, Duration::from_secs(u64::from(days) * DAY_S));
-            let key = KeyPair::generate().map_err(unusable)?;
-            let pem = params.signed_by(&key, &ca.issuer).map_err(unusable)?.pem();
-            write(&name, &ca.pem, &pem, &key, ApplyMode::Overwrite).await?;
+            let key = new_key()?;
+            let pem = ca.sign(&params, &key)?;
+            write(&name, &ca_pem, &pem, &key, ApplyMode::Overwrite).await?;
         }
         Ok(())
     }
 
-    async fn find_or_create_ca(&self) -> Result<ReleaseCa, SecretsError> {
+    /// Returns the CA, and the text of its secret's `tls.crt`, which may continue with a chain.
+    async fn find_or_create_ca(&self) -> Result<(Authority, String), SecretsError> {
         let name = self.secret_name("ca");
         if path_of(&name).get().await?.is_none() {
             for issued in self.wanted().map(|wanted| self.secret_name(wanted.common_name)) {
@@ -148,26 +144,24 @@ impl ReleaseSecrets {
             }
             let mut params = params::authority(&name);
             params::valid_always(&mut params);
-            let key = KeyPair::generate().map_err(unusable)?;
-            let pem = params.self_signed(&key).map_err(unusable)?.pem();
-            write(&name, &pem, &pem, &key, ApplyMode::Create).await?;
+            let ca = Authority::self_signed(&params)?;
+            let pem = ca.pem();
+            write(&name, &pem, &pem, ca.key(), ApplyMode::Create).await?;
         }
         let secret = path_of(&name).get().await?.unwrap_or_default();
         let lacks = |key| SecretsError::Content { secret: name.clone(), key };
         let key = text(&secret, "tls.key").and_then(|pem| KeyPair::from_pem(&pem).ok());
         let key = key.ok_or_else(|| lacks("tls.key"))?;
         let pem = text(&secret, "tls.crt").ok_or_else(|| lacks("tls.crt"))?;
-        let public_key = public_key(&secret, "tls.crt").ok_or_else(|| lacks("tls.crt"))?;
-        let info = certificate(&secret, "tls.crt").and_then(|der| x509::read(&der));
-        let days_left = info.ok_or_else(|| lacks("tls.crt"))?.days_left(SystemTime::now());
+        let ca = Authority::from_pem(&pem, key).ok_or_else(|| lacks("tls.crt"))?;
+        let days_left = ca.info().days_left(SystemTime::now());
         if days_left < CA_DAYS_MIN {
             drop(writeln!(
                 io::stderr(),
                 "Warning: the CA in {name} expires in {days_left} days. Replace it."
             ));
         }
-        let issuer = Issuer::from_ca_cert_pem(&pem, key).map_err(|_| lacks("tls.crt"))?;
-        Ok(ReleaseCa { pem, public_key, issuer })
+        Ok((ca, pem))
     }
 }
 

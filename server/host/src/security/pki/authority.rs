@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The CAs in the directory: their certificates in `ca.pem`, and their keys in `ca.key`.
+//! A certificate authority (CA), and the CAs in the directory of `--pki-dir`.
 //!
-//! During a rotation each file has two. The one that clients have known longest comes first.
+//! That directory has their certificates in `ca.pem`, and their keys in `ca.key`. During a rotation each file has two.
+//! The one that clients have known longest comes first.
 //!
 //! Owns      the content of these two files, and the ids of CAs and keys.
 //! Holds     1. after an interruption between the two files, a CA that the cluster uses still has its key;
@@ -14,7 +15,7 @@ use super::{PkiDir, ca_files::CaFiles, params};
 use crate::security::tls::load::TlsError;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 pub use cairn_core::registry::authority_id;
-use cairn_tls::x509;
+use cairn_tls::x509::{self, CertificateInfo};
 use rcgen::{CertificateParams, Issuer, KeyPair, PublicKeyData};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
 use serde::{Deserialize, Serialize};
@@ -39,14 +40,14 @@ pub struct AuthorityPem {
     key: String,
 }
 
-/// A CA that can sign.
+/// A CA that can sign: that of a cluster, of `cairn cert`, or of a Helm release.
 pub struct Authority {
     pub id: String,
     pub certificate: CertificateDer<'static>,
     key: KeyPair,
 }
 
-pub(crate) fn pem_of(certificate: &[u8]) -> String {
+pub fn pem_of(certificate: &[u8]) -> String {
     let text = STANDARD.encode(certificate);
     let lines = Vec::from_iter(text.as_bytes().chunks(PEM_COLUMNS).map(String::from_utf8_lossy));
     format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
@@ -66,11 +67,25 @@ fn id_of(certificate: &[u8]) -> Option<String> {
 }
 
 impl Authority {
+    /// Creates a CA for a cluster.
     pub fn generate() -> Result<Authority, TlsError> {
-        let params = params::cluster_authority(&format!("Cairn authority {:08x}", fastrand::u32(..)));
+        let common_name = format!("Cairn authority {:08x}", fastrand::u32(..));
+        Authority::self_signed(&params::cluster_authority(&common_name))
+    }
+
+    /// Creates a CA with a new key.
+    pub fn self_signed(params: &CertificateParams) -> Result<Authority, TlsError> {
         let key = KeyPair::generate().map_err(params::unusable)?;
         let certificate = params.self_signed(&key).map_err(params::unusable)?.der().clone();
         Ok(Authority { id: id_of(&certificate).expect("it was just made"), certificate, key })
+    }
+
+    /// Joins the first certificate in `pem` with its key. Returns `None` if that certificate is missing or unusable.
+    pub fn from_pem(pem: &str, key: KeyPair) -> Option<Authority> {
+        let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
+        let authority = Authority { id: id_of(&certificate)?, certificate, key };
+        authority.issuer().ok()?;
+        Some(authority)
     }
 
     /// Returns those of the certificates whose keys are among `keys`. Both are PEM.
@@ -88,10 +103,24 @@ impl Authority {
         pem_of(&self.certificate)
     }
 
+    pub fn key(&self) -> &KeyPair {
+        &self.key
+    }
+
+    /// Returns the names and the expiry of its certificate.
+    pub fn info(&self) -> CertificateInfo {
+        x509::read(&self.certificate).expect("its id was read from it")
+    }
+
     /// Returns a certificate in PEM.
     pub fn sign(&self, params: &CertificateParams, key: &impl PublicKeyData) -> Result<String, TlsError> {
-        let issuer = Issuer::from_ca_cert_der(&self.certificate, &self.key).map_err(params::unusable)?;
+        let issuer = self.issuer().map_err(params::unusable)?;
         Ok(params.signed_by(key, &issuer).map_err(params::unusable)?.pem())
+    }
+
+    /// Returns the signer for certificates and CRLs.
+    pub fn issuer(&self) -> Result<Issuer<'_, &KeyPair>, rcgen::Error> {
+        Issuer::from_ca_cert_der(&self.certificate, &self.key)
     }
 
     fn parsed(&self) -> X509Certificate<'_> {
@@ -108,7 +137,7 @@ impl Authority {
         if !self.may_certify_authorities() {
             return Ok(None);
         }
-        let mut params = params::cluster_authority(&x509::common_name(&next.parsed()));
+        let mut params = params::cluster_authority(&next.info().common_name);
         params.use_authority_key_identifier_extension = true;
         params.serial_number = Some(params::random_serial());
         self.sign(&params, &next.key).map(Some)
@@ -120,7 +149,7 @@ impl Authority {
             return Ok(None);
         }
         // The members of other machines still have the first certificate, which may certify no authority.
-        let mut params = params::authority(&x509::common_name(&self.parsed()));
+        let mut params = params::authority(&self.info().common_name);
         params::valid_always(&mut params);
         let reissued = params.self_signed(&self.key).map_err(params::unusable)?;
         Ok((id_of(reissued.der()).as_ref() == Some(&self.id)).then(|| reissued.pem()))

@@ -24,7 +24,7 @@ use std::{
     fs::{self, DirBuilder, File},
     io,
     os::unix::fs::DirBuilderExt as _,
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 use zeroize::Zeroizing;
 
@@ -163,12 +163,16 @@ impl PkiDir {
 
     fn key(&self, name: &str) -> Result<KeyPair, TlsError> {
         let name = format!("{name}.key");
-        let pem = self.read(&name)?;
-        KeyPair::from_pem(&pem).map_err(|_| TlsError::Content {
-            file: self.file(&name),
-            why: explain_unusable_private_key(pem.as_bytes()),
-        })
+        parse_key(&self.read(&name)?, &self.file(&name))
     }
+}
+
+/// Parses the private key that was read from `file`. The error says what is wrong, and has no part of the key.
+pub fn parse_key(pem: &str, file: &Path) -> Result<KeyPair, TlsError> {
+    KeyPair::from_pem(pem).map_err(|_| TlsError::Content {
+        file: file.to_path_buf(),
+        why: explain_unusable_private_key(pem.as_bytes()),
+    })
 }
 
 #[cfg(any(test, feature = "test-support"))]
