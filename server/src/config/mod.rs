@@ -10,7 +10,6 @@ mod addresses;
 mod auth;
 mod cluster;
 pub(crate) mod discovery;
-pub(crate) mod encoding;
 pub mod file;
 mod gates;
 pub mod help;

@@ -14,9 +14,8 @@ use super::{
     tree::{self, ConfigNode},
     units,
 };
-use crate::config::encoding;
 use cairn_common::syntax::{
-    nearest, parse_bool, parse_duration_ns, parse_int, parse_list, parse_uint, wrapping,
+    decode_text, nearest, parse_bool, parse_duration_ns, parse_int, parse_list, parse_uint, wrapping,
 };
 use cairn_member::settings::flags::{self, FLAGS, Flag, FlagKind, variable_of};
 use std::collections::BTreeMap;
@@ -290,7 +289,7 @@ impl RawConfig {
             |reason: String| RawConfigError::Refused(format!("cannot use config file {path}: {reason}"));
         let bytes = std::fs::read(path)
             .map_err(|error| RawConfigError::Refused(format!("cannot read config file {path}: {error}")))?;
-        let text = encoding::decode(&bytes).map_err(|error| refuse(error.to_string()))?;
+        let text = decode_text(&bytes).map_err(|error| refuse(error.to_string()))?;
         let found = text.parse::<FileSettings>().map_err(|error| refuse(error.0))?;
         if tree::parse_document(&text).is_ok_and(|root| *root == ConfigNode::Null) {
             // An empty file usually comes from a template that failed.

@@ -10,6 +10,7 @@ use crate::{
     config::DaemonOptions,
     kubernetes::{KubernetesError, ObjectPath},
 };
+use cairn_common::syntax::decode_text;
 use cairn_core::founders::{InitialCluster, InitialClusterError, parse_initial_cluster};
 use cairn_host::process::protections::Protection;
 use cairn_host::{process::protections, run_blocking};
@@ -143,7 +144,7 @@ impl MemberList {
     #[allow(clippy::disallowed_methods, reason = "it runs on a blocking thread")]
     async fn read_file(&self) -> io::Result<String> {
         let path = self.path.clone().lock_owned().await;
-        run_blocking(move || fs::read_to_string(&*path)).await
+        run_blocking(move || decode_text(&fs::read(&*path)?)).await
     }
 
     /// Like [`MemberList::read`], for a list that must have the member with this name.
@@ -229,7 +230,7 @@ impl StatefulSet {
 
 /// The file has the form of `--initial-cluster`, a line break counts as a comma, and `#` begins a comment.
 fn parse(text: &str) -> Result<InitialCluster, InitialClusterError> {
-    let lines = text.trim_start_matches('\u{feff}').lines();
+    let lines = text.lines();
     let entries = Vec::from_iter(lines.map(|line| line.split_once('#').map_or(line, |(entries, _)| entries)));
     parse_initial_cluster(&entries.join(","))
 }

@@ -19,8 +19,6 @@ use std::borrow::Cow;
 pub const KEY_BYTES_MAX: usize = 1024;
 /// A search returns at most this many lines.
 pub const LIMIT_MAX: u32 = 1000;
-/// Some editors begin a file with it.
-const BYTE_ORDER_MARK: &str = "\u{feff}";
 /// The results after which a write may have been applied or not.
 const UNCERTAIN_RESULTS: [&str; 4] = ["Canceled", "DeadlineExceeded", "Unavailable", "Unknown"];
 
@@ -185,7 +183,6 @@ impl<'a> AuditLine<'a> {
     }
 
     pub fn from_json(json: &[u8]) -> Option<AuditLine<'static>> {
-        let json = json.strip_prefix(BYTE_ORDER_MARK.as_bytes()).unwrap_or(json);
         serde_json::from_slice::<AuditLine<'_>>(json).ok().filter(|line| !line.time.is_empty())
     }
 }

@@ -8,15 +8,16 @@
 //! Never     decides what is a gap: `coverage` does.
 
 use super::{
-    AuditLine, AuditMark, AuditOperation, BYTE_ORDER_MARK, KEY_BYTES_MAX, LIMIT_MAX, MarkEvent,
+    AuditLine, AuditMark, AuditOperation, KEY_BYTES_MAX, LIMIT_MAX, MarkEvent,
     coverage::{self, DroppedLines, LiveEnd, Stretch},
     cut,
 };
 use crate::{AuditQuery, AuditResult};
+use cairn_common::syntax::decoding_reader;
 use flate2::bufread::MultiGzDecoder;
 use std::{
     collections::{HashSet, VecDeque},
-    io::{self, BufRead, BufReader, Read as _},
+    io::{self, BufRead, BufReader, Read},
     mem,
 };
 
@@ -106,10 +107,10 @@ impl AuditSearch {
         }
         let mut scan = FileScan { is_empty: true, ..FileScan::default() };
         let result = if head.starts_with(GZIP_MAGIC) {
-            self.scan(&mut BufReader::new(MultiGzDecoder::new(file)), &mut scan)
+            self.scan(&mut MultiGzDecoder::new(file), &mut scan)
         } else if head.starts_with(ZSTD_MAGIC) {
-            let decoder = zstd::Decoder::with_buffer(file).map_err(AuditFileError::Unreadable)?;
-            self.scan(&mut BufReader::new(decoder), &mut scan)
+            let mut decoder = zstd::Decoder::with_buffer(file).map_err(AuditFileError::Unreadable)?;
+            self.scan(&mut decoder, &mut scan)
         } else {
             self.scan(&mut file, &mut scan)
         };
@@ -146,9 +147,10 @@ impl AuditSearch {
         }
     }
 
-    fn scan(&mut self, file: &mut dyn BufRead, scan: &mut FileScan) -> io::Result<()> {
+    fn scan(&mut self, file: &mut dyn Read, scan: &mut FileScan) -> io::Result<()> {
+        let mut file = BufReader::new(decoding_reader(file));
         let mut json = Vec::new();
-        while file.take(LINE_BYTES_MAX).read_until(b'\n', &mut json)? > 0 {
+        while file.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut json)? > 0 {
             scan.is_empty = false;
             if self.scan_line(&json, scan) {
                 mem::swap(&mut json, &mut scan.previous);
@@ -161,7 +163,7 @@ impl AuditSearch {
     /// Returns whether the line is whole.
     fn scan_line(&mut self, json: &[u8], scan: &mut FileScan) -> bool {
         let Ok(text) = str::from_utf8(json) else { return false };
-        let text = text.trim_start_matches(BYTE_ORDER_MARK).trim_ascii();
+        let text = text.trim_ascii();
         if !text.starts_with('{') || !text.ends_with('}') {
             return false;
         }
@@ -290,10 +292,10 @@ mod tests {
         line.to_json() + "\n"
     }
 
-    fn finds(log: &str, key: &[u8], range_end: &[u8]) -> usize {
+    fn finds(log: &(impl AsRef<[u8]> + ?Sized), key: &[u8], range_end: &[u8]) -> usize {
         let (key, range_end) = (key.to_vec().into(), range_end.to_vec().into());
         let mut search = AuditSearch::new(AuditQuery { key, range_end, only_deletions: true, limit: 2 });
-        search.read(log.as_bytes()).expect("memory");
+        search.read(log.as_ref()).expect("memory");
         search.finish().lines.len()
     }
 
@@ -319,7 +321,10 @@ mod tests {
     #[test]
     fn lines_that_another_program_has_saved_are_found() {
         let line = deletion(b"k", b"", Some(1), "OK").replace("\":", "\": ").replace('\n', "\r\n");
-        assert_eq!(finds(&format!("\u{feff}{line}{line}"), b"k", b""), 2);
+        let saved = format!("\u{feff}{line}{line}");
+        assert_eq!(finds(&saved, b"k", b""), 2);
+        let utf16 = Vec::from_iter(saved.encode_utf16().flat_map(u16::to_le_bytes));
+        assert_eq!(finds(&utf16, b"k", b""), 2);
     }
 
     #[test]

@@ -6,6 +6,7 @@
 //! Never     knows which flag a value belongs to.
 
 mod duration;
+mod encoding;
 mod json_field;
 mod metrics;
 mod size;
@@ -14,6 +15,7 @@ mod visible;
 pub use duration::{
     DurationError, TimeUnits, format_duration, parse_duration_ns, parse_periods, parse_time_ns,
 };
+pub use encoding::{decode_text, decoding_reader};
 pub use json_field::JsonField;
 pub use metrics::{HistogramValues, MetricsText};
 pub use size::{format_size, parse_size};

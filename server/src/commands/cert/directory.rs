@@ -10,8 +10,7 @@
 //!           4. no new certificate expires later than the CA.
 
 use super::revoked::RevocationList;
-use crate::config::encoding;
-use cairn_common::syntax::UnknownName;
+use cairn_common::syntax::{UnknownName, decode_text};
 use cairn_host::security::{
     pki::{
         authority::{Authority, pem_of},
@@ -327,6 +326,6 @@ fn read_info(file: &Path) -> Result<CertificateInfo, TlsError> {
 fn read(file: &Path) -> Result<Zeroizing<String>, TlsError> {
     let bytes = fs::read(file).map(Zeroizing::new);
     let bytes = bytes.map_err(|source| TlsError::Read { file: file.to_path_buf(), source })?;
-    let text = encoding::decode(&bytes).map(Zeroizing::new);
+    let text = decode_text(&bytes).map(Zeroizing::new);
     text.map_err(|error| TlsError::Content { file: file.to_path_buf(), why: error.to_string() })
 }

@@ -7,7 +7,7 @@
 //! Never     leaves a partly written file.
 
 use super::{error::SetupError, settings::RETENTION_DEFAULT};
-use crate::config::encoding;
+use cairn_common::syntax::decode_text;
 use cairn_engine::io::{FileAccess, ReplaceOptions, replace_file};
 use cairn_host::security::pki::{MemberAddress, PkiDir, host_and_port};
 use std::{
@@ -42,7 +42,7 @@ impl ConfigFile {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             read => read.map_err(|error| bad(error.to_string()))?,
         };
-        let source = encoding::decode(&bytes).map_err(|error| bad(error.to_string()))?;
+        let source = decode_text(&bytes).map_err(|error| bad(error.to_string()))?;
         let documents = YamlLoader::load_from_str(&source).map_err(|error| bad(error.to_string()))?;
         Ok(ConfigFile {
             path: path.to_owned(),

@@ -16,12 +16,12 @@ use super::{
     relocate::relocate,
     settings, summary,
 };
-use crate::config::encoding;
+use cairn_common::syntax::decode_text;
 use cairn_host::security::pki::{MemberAddress, PkiSettings, token::JoinToken};
 use cairn_member::ClusterSetting;
 use cairn_proto::etcdserverpb as pb;
 use indicatif::{ProgressBar, ProgressStyle};
-use std::{fs, io, os::unix::fs::MetadataExt as _, path::Path, time::Instant};
+use std::{fs, os::unix::fs::MetadataExt as _, path::Path, time::Instant};
 use tokio::time::sleep;
 use yaml_rust2::Yaml;
 
@@ -73,7 +73,7 @@ pub(super) async fn run(flags: &JoinFlags) -> Result<(), SetupError> {
 
 fn read_token(flags: &JoinFlags) -> Result<Option<JoinToken>, SetupError> {
     let read = |file: &Path| {
-        let text = fs::read(file).and_then(|bytes| encoding::decode(&bytes).map_err(io::Error::other));
+        let text = fs::read(file).and_then(|bytes| decode_text(&bytes));
         text.map_err(SetupError::io(format_args!("read {}", file.display())))
     };
     let text = flags.token_file.as_deref().map(read).transpose()?.or_else(|| flags.token.clone());

@@ -9,6 +9,7 @@
 
 use super::s3_trust;
 use crate::error::{BackupError, Result};
+use cairn_common::syntax::decode_text;
 use configparser::ini::Ini;
 use http::Uri;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
@@ -137,8 +138,8 @@ fn read_section(path: &Path, section: &str) -> io::Result<Option<Profile>> {
     let mut parser = Ini::new_cs();
     // A secret may have `#` and `;` in it.
     parser.set_inline_comment_symbols(Some(&[]));
-    let text = fs::read_to_string(path)?;
-    let text = with_flat_keys(text.trim_start_matches('\u{feff}'));
+    let text = decode_text(&fs::read(path)?)?;
+    let text = with_flat_keys(&text);
     let keys = parser.read(text).map_err(io::Error::other)?.remove(section);
     // The names of sections are case-sensitive, and those of keys are not.
     Ok(keys.map(|keys| keys.into_iter().map(|(key, value)| (key.to_ascii_lowercase(), value)).collect()))

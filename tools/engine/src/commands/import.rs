@@ -10,6 +10,7 @@
 //!           2. an incomplete export makes no member.
 //! Never     skips a line that it does not understand.
 
+use cairn_common::syntax::decoding_reader;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read};
@@ -22,7 +23,6 @@ use cairn_core::state::lease_entry;
 use cairn_engine::Db;
 use cairn_engine::inspect::Store;
 use cairn_mvcc::{KvRef, LoadError, Loader, Revision, SCHEMA, SmallTree, StoredChange};
-use encoding_rs_io::{DecodeReaderBytes, DecodeReaderBytesBuilder};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
@@ -92,7 +92,7 @@ pub(crate) fn run(args: &cli::ImportArgs, output: &mut Output) -> Outcome {
         Box::new(File::open(&args.file).map_err(|e| Failure::io("open", &args.file, &e))?)
     };
     // Another program may have saved the export with a byte-order mark, or in UTF-16.
-    let decoded = DecodeReaderBytesBuilder::new().strip_bom(true).utf8_passthru(true).build(input);
+    let decoded: Box<dyn Read> = Box::new(decoding_reader(input));
     let input = BufReader::with_capacity(1 << 16, decoded);
     let total = if stdin { 0 } else { std::fs::metadata(&args.file).map_or(0, |metadata| metadata.len()) };
     let mut lines = LineReader { input, line: 0, text: String::new(), name: args.file.display().to_string() };
@@ -232,7 +232,7 @@ impl Importer {
 
 /// The lines of an export, and the current line number.
 struct LineReader {
-    input: BufReader<DecodeReaderBytes<Box<dyn Read>, Vec<u8>>>,
+    input: BufReader<Box<dyn Read>>,
     line: u64,
     text: String,
     name: String,
