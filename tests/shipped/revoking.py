@@ -82,7 +82,7 @@ def an_ending_certificate_is_found_and_the_advice_works() -> None:
     step = first.findings()["client-certificate-ends"]["next_step"]
     sh(f"{first.env} {step.split('`')[1]}")
     assert "client-certificate-ends" not in first.findings()
-    says(f"cairn cert rotate --dir={first.dir}/pki", "renews its own certificates", 1)
+    says(f"cairn cert renew --dir={first.dir}/pki", "renews its own certificates", 1)
 
 
 def passwords_are_set_or_refused() -> None:

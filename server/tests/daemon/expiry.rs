@@ -90,7 +90,7 @@ fn the_metrics_follow_renewed_certificates_of_the_member_and_of_a_client() {
             shows(&daemon, &format!("cairn_tls_certificate_expiry_days{{listeners=\"client\"}} {own}")).await;
             assert!(enters(&daemon, "certs", "alice").await && enters(&daemon, "certs", "bob").await);
             shows(&daemon, &format!("cairn_tls_client_certificate_expiry_days {client}")).await;
-            cert(daemon.path(), "rotate");
+            cert(daemon.path(), "renew");
         }
     });
     daemon.wait_for_line("the warning", |line| {
@@ -102,7 +102,7 @@ fn the_metrics_follow_renewed_certificates_of_the_member_and_of_a_client() {
 fn no_certificate_outlives_its_authority() {
     let dir = directory(&["init --days=20", "issue client alice --days=5"]);
     assert!(cert(dir.path(), SERVER).ends_with("m.pem server 20 made: ends with its authority localhost"));
-    let rotated = cert(dir.path(), "rotate");
+    let rotated = cert(dir.path(), "renew");
     assert!(rotated.contains("alice.pem client 20 made: ends with its authority"), "{rotated}");
     assert!(rotated.contains("m.pem server 20 ends soon: cairn cert init"), "{rotated}");
 }

@@ -127,7 +127,7 @@ fn members_with_certificates_of_cairn_cert_elect_replicate_grow_and_rotate_and_t
         let before = term(&members, leader).await;
         let connected: Vec<usize> =
             block_in_place(|| (0..MEMBERS).map(|i| connections(members.member(i))).collect());
-        cert(dir.path(), "rotate --within=400");
+        cert(dir.path(), "renew --within=400");
         for i in 0..MEMBERS {
             let fresh = fs::read_to_string(dir.path().join(format!("certs/m{i}.pem"))).expect("it is there");
             assert_eq!(certificate_at(&members.urls(i)).await, der(&fresh), "member {i} shows the new one");

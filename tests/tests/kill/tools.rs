@@ -20,7 +20,7 @@ use sha2::{Digest as _, Sha256};
 const COMMANDS: [&str; 8] = [
     "cairn cert init",
     "cairn cert issue client alice",
-    "cairn cert rotate --within=1000",
+    "cairn cert renew --within=1000",
     "cairn cert revoke alice",
     "cairnctl snapshot save saved.db --endpoints URL",
     "cairnctl snapshot restore saved.db --data-dir=restored",

@@ -180,7 +180,7 @@ impl CertificateDir {
     }
 
     /// Issues a new certificate with a new key for the same name.
-    pub(super) fn rotate(
+    pub(super) fn renew(
         &self,
         stored: &StoredCertificate,
         purpose: CertificatePurpose,

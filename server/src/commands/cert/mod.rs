@@ -113,7 +113,7 @@ enum CertError {
 enum CertCommand {
     Init { name: String },
     Issue { purpose: CertificatePurpose, name: String, hosts: Vec<String> },
-    Rotate { within: u32 },
+    Renew { within: u32 },
     Revoke { names: Vec<String> },
     Secrets(ReleaseSecrets),
 }
@@ -205,10 +205,9 @@ impl CertOptions {
                 let command = CertCommand::Issue { purpose, name: checked_name(name)?, hosts };
                 (command, line.take_days("days", 365)?)
             }
-            // `rotate` is the released name.
-            ["renew" | "rotate"] => {
+            ["renew"] => {
                 let within = line.take_days("within", 30)?;
-                (CertCommand::Rotate { within }, line.take_days("days", 365)?)
+                (CertCommand::Renew { within }, line.take_days("days", 365)?)
             }
             ["revoke"] => return Err(UsageError::MissingNames),
             ["revoke", names @ ..] => {
@@ -257,7 +256,7 @@ fn host_advice(text: &str) -> String {
 fn execute(options: &CertOptions) -> Result<String, CertError> {
     let CertOptions { command, dir, days, json } = options;
     if dir.join(cairn_host::security::pki::SETTINGS_FILE).exists() {
-        if matches!(command, CertCommand::Rotate { .. } | CertCommand::Revoke { .. }) {
+        if matches!(command, CertCommand::Renew { .. } | CertCommand::Revoke { .. }) {
             return Err(TlsError::Unusable(format!("{}: {OF_MEMBER}", dir.display())).into());
         }
         eprintln!("Warning: {}: {OF_MEMBER}", dir.display());
@@ -275,7 +274,7 @@ fn execute(options: &CertOptions) -> Result<String, CertError> {
             let done = |found: &StoredCertificate| if is_cut(&certs, found, *days) { CUT } else { "made" };
             print(dir, made, done, *json)
         }
-        CertCommand::Rotate { within } => {
+        CertCommand::Renew { within } => {
             let certs = CertificateDir::open(dir)?;
             let mut fresh = Vec::new();
             for found in certs.list()? {
@@ -284,7 +283,7 @@ fn execute(options: &CertOptions) -> Result<String, CertError> {
                     && !certs.limits(&found)
                     && let Some(purpose) = found.purpose
                 {
-                    certs.rotate(&found, purpose, *days)?;
+                    certs.renew(&found, purpose, *days)?;
                     fresh.push(found.name);
                 }
             }
@@ -412,7 +411,7 @@ mod tests {
         );
         let before = fs::read(dir.join("m1.pem")).expect("there");
         check(
-            "rotate",
+            "renew",
             &dir,
             expect![[r#"
                 FILE FOR DAYS DONE HOSTS
@@ -428,7 +427,7 @@ mod tests {
         }
         assert_eq!(fs::metadata(&dir).expect("there").permissions().mode() & 0o777, 0o700);
         let CertOutcome::Done(lines) = cert(&format!("renew --json --dir={}", dir.display())) else {
-            panic!("rotated")
+            panic!("renewd")
         };
         let first: serde_json::Value =
             serde_json::from_str(lines.lines().next().expect("a line")).expect("JSON");
@@ -453,7 +452,7 @@ mod tests {
         for name in ["alice", "bob", "carol"] {
             done(&format!("issue client {name} --days=10"));
         }
-        done("rotate");
+        done("renew");
         check(
             "revoke alice bob",
             &dir,
@@ -464,12 +463,12 @@ mod tests {
             "#]],
         );
         assert_eq!(revoked(&dir), 4, "two of each");
-        assert!(done("rotate --within=400").contains("left: revoked"));
+        assert!(done("renew --within=400").contains("left: revoked"));
         done("issue client alice");
         assert_eq!(revoked(&dir), 4);
         done("revoke alice");
         assert_eq!(revoked(&dir), 5, "what was revoked stays so");
-        assert!(done("rotate --within=400 --json").contains("\"name\":\"carol\""));
+        assert!(done("renew --within=400 --json").contains("\"name\":\"carol\""));
     }
 
     #[test]
@@ -485,7 +484,7 @@ mod tests {
             // A directory that its group can change still works if it already has an authority.
             (0o775, "issue client alice", true),
             (0o777, "issue client bob", false),
-            (0o1777, "rotate", false),
+            (0o1777, "renew", false),
         ] {
             open(mode);
             let outcome = cert(&format!("{line} --dir={dir}"));
@@ -523,6 +522,7 @@ mod tests {
         assert_eq!(revoked(home.path()), 0, "all or none");
         for (line, error) in [
             ("frob", "\"frob\" is no command"),
+            ("rotate", "\"rotate\" is no command"),
             ("issue", "\"issue\" is no command"),
             ("issue gateway x", "not \"gateway\""),
             ("issue server x", "a server needs --hosts"),
@@ -539,7 +539,7 @@ mod tests {
                 other => panic!("{line}: {other:?}"),
             }
         }
-        for line in ["", "help", "rotate --help"] {
+        for line in ["", "help", "renew --help"] {
             assert!(matches!(cert(line), CertOutcome::Done(text) if text == USAGE), "{line}");
         }
     }
