@@ -187,10 +187,8 @@ impl ClusterClient {
         let change =
             async || match SettingsClient::new(self.channel.clone()).change_settings(request.clone()).await {
                 Ok(response) => Ok(Ok(response.into_inner().values)),
-                // The cluster has a member of an older version, or this is one.
-                Err(status) if [Code::Unimplemented, Code::FailedPrecondition].contains(&status.code()) => {
-                    Ok(Ok(BTreeMap::new()))
-                }
+                // A member of 0.4.0 refuses the first change until it has heard from every other member.
+                Err(status) if status.code() == Code::FailedPrecondition => Ok(Ok(BTreeMap::new())),
                 Err(status) if status.code() == Code::InvalidArgument => Ok(Err(status.message().to_owned())),
                 Err(status) => Err(status),
             };
