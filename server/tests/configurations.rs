@@ -85,7 +85,7 @@ fn settings_of(config: &DaemonOptions) -> BTreeMap<&'static str, String> {
         urls.join(",")
     };
     let listen =
-        |urls: &[cairn::config::urls::ListenUrl]| sorted(urls.iter().map(|u| u.text.clone()).collect());
+        |urls: &[cairn_host::net::urls::ListenUrl]| sorted(urls.iter().map(|u| u.text.clone()).collect());
     let ms = |ms| format_duration(Duration::from_millis(ms));
     let (mode, retention) = match config.auto_compaction {
         AutoCompaction::Off => ("periodic", Duration::ZERO),

@@ -2,7 +2,7 @@
 //! The configuration: checks the operator's settings and gives them types.
 //!
 //! Owns      [`DaemonOptions`], the only form in which the rest of the daemon sees flags.
-//! Holds     every flag works, is mapped, causes a warning, or is refused by name, as its class in [`flags`] says. No
+//! Holds     every flag works, is mapped, causes a warning, or is refused by name, as its class in [`FLAGS`] says. No
 //!           flag is accepted and then silently ignored.
 //! Never     opens a socket or creates a directory.
 
@@ -24,19 +24,17 @@ pub mod traces;
 pub mod tree;
 mod units;
 
-pub use cairn_host::{
-    log::{LogConfig, LogOutput},
-    net::urls,
-};
-#[doc(inline)]
-pub use cairn_member::settings::flags::{DEFAULT_NAME, DEFAULT_PEER_URL};
 pub(crate) use cluster::{default_host, has_same_urls, parse_members, position_by_urls};
 pub use gates::FeatureGates;
 
 use addresses::MemberAddresses;
 use cairn_common::syntax::{parse_bool, parse_duration_ns, parse_int, parse_list, parse_uint};
 use cairn_core::repair;
-use cairn_host::{net::urls::ListenUrl, security::tls::settings::DialTlsSettings};
+use cairn_host::{
+    log::LogConfig,
+    net::urls::{self, ListenUrl},
+    security::tls::settings::DialTlsSettings,
+};
 use cairn_member::{MemberOptions, settings::flags::FlagSupport};
 use cairn_takeover::DataDirs;
 use discovery::DiscoveryMethod;

@@ -9,7 +9,7 @@
 //! Never     refuses a member because of a changed name, address or token (BO-1).
 
 use crate::{
-    config::{ConfigError, DEFAULT_NAME, DEFAULT_PEER_URL, DaemonOptions, parse_members, position_by_urls},
+    config::{ConfigError, DaemonOptions, parse_members, position_by_urls},
     daemon::bootstrap::{BootstrapError, members_at},
 };
 use cairn_core::{
@@ -17,7 +17,11 @@ use cairn_core::{
     state::members::peer_urls_of,
 };
 use cairn_engine::io::{StdVfs, Vfs};
-use cairn_member::{ClusterId, MemberId, StartError, offline, peer::transport::dialer::PeerDialer};
+use cairn_member::{
+    ClusterId, MemberId, StartError, offline,
+    peer::transport::dialer::PeerDialer,
+    settings::flags::{DEFAULT_NAME, DEFAULT_PEER_URL},
+};
 use cairn_proto::{etcdserverpb as pb, membershippb};
 use std::{
     path::{Path, PathBuf},

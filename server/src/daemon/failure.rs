@@ -8,10 +8,11 @@
 use cairn_core::{boot::BootError, force::ForceError, replica::log::LogError, state::FatalError};
 use cairn_engine::Error as EngineError;
 use cairn_host::{
-    log::{Log, LogLevel, Value},
+    log::{Log, LogLevel},
     process::exit::{DaemonExit, ExitStatus},
 };
 use cairn_member::{FailureKind, MemberFailure, StartError};
+use serde_json::Value;
 use std::panic::Location;
 
 /// Follows the message about corruption that stops a member without peers.

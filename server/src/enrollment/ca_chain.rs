@@ -4,7 +4,8 @@
 //! Owns      what such a chain says, and the copy of it in `--pki-dir`.
 //! Never     verifies a signature: a chain comes from this machine's own files.
 
-use cairn_host::security::pki::{PkiDir, authority::authority_id, ca_chain};
+use cairn_core::registry::authority_id;
+use cairn_host::security::pki::{PkiDir, ca_chain};
 use x509_parser::pem::Pem;
 
 const PEM_END: &str = "-----END CERTIFICATE-----\n";

@@ -7,9 +7,9 @@
 use cairn::config::{
     DaemonOptions, file,
     raw::{Invocation, RawConfig},
-    urls,
 };
 use cairn_engine::fuzz::Target;
+use cairn_host::net::urls;
 use std::time::Duration;
 
 /// Each line is an argument. Those after an empty line are environment variables.

@@ -23,9 +23,7 @@ mod throttle;
 pub use config::{LogConfig, LogOutput, LogRotation};
 pub use file::LogFile;
 pub use line::timestamp;
-pub use serde_json::Value;
-pub use sink::first_write_error;
-pub use sink::lost_log_lines;
+pub use sink::{first_write_error, lost_log_lines};
 pub use subscriber::json;
 pub use text::{key, sent};
 pub use throttle::LogThrottle;
@@ -34,6 +32,7 @@ use cairn_common::syntax::UnknownName;
 use parking_lot::Mutex;
 use queue::LineQueue;
 use sampler::{LogSampler, SamplingDecision};
+use serde_json::Value;
 use sink::LogSink;
 use std::{
     io,

@@ -6,8 +6,8 @@
 //!           2. a certificate of the operator's own CA needs no record.
 //! Never     waits, or knows a connection.
 
-use cairn_core::registry::{KeyRecord, Registry};
-use cairn_host::security::pki::authority::{authority_id, key_id};
+use cairn_core::registry::{KeyRecord, Registry, authority_id};
+use cairn_host::security::pki::authority::key_id;
 use cairn_member::RpcError;
 use cairn_tls::x509;
 use rustls::pki_types::CertificateDer;

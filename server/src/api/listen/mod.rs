@@ -328,12 +328,12 @@ mod tests {
     use super::*;
     use crate::{
         config::{
-            DaemonOptions, LogConfig, LogOutput,
+            DaemonOptions,
             raw::{Invocation, RawConfig},
         },
         telemetry::metrics::Metrics,
     };
-    use cairn_host::log::{Log, LogLevel};
+    use cairn_host::log::{Log, LogConfig, LogLevel, LogOutput};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::{net::TcpStream, time::timeout};
 

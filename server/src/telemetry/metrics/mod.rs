@@ -19,14 +19,12 @@ mod values;
 
 pub(crate) use clients::render_clients;
 pub use damage::reexec_variable;
-pub use grpc::GrpcMetrics;
+pub use grpc::{CODES, GrpcMetrics};
 pub(crate) use limits::render_limits;
 pub(crate) use process::{descriptor_limit, descriptors_used};
 pub use traffic::TrafficMetrics;
 pub(crate) use traffic::{StreamApi, WatchSent};
 pub use values::{Counter, Gauge, Histogram, OutcomeHistograms};
-
-pub use grpc::CODES;
 
 use crate::{ETCD_VERSION, config::DaemonOptions, telemetry::health::CHECKS};
 use cairn_common::syntax::MetricsText;

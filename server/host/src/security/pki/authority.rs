@@ -14,7 +14,7 @@ pub use super::ca_files::{CERTIFICATES_FILE, KEYS_FILE, NEW_MARK_FILE};
 use super::{PkiDir, ca_files::CaFiles, params};
 use crate::security::tls::load::TlsError;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-pub use cairn_core::registry::authority_id;
+use cairn_core::registry::authority_id;
 use cairn_tls::x509::{self, CertificateInfo};
 use rcgen::{CertificateParams, Issuer, KeyPair, PublicKeyData};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};

@@ -8,10 +8,11 @@
 
 use super::{
     PkiDir, PkiSettings,
-    authority::{Authority, authority_id, key_id},
+    authority::{Authority, key_id},
     params,
 };
 use crate::security::tls::load::TlsError;
+use cairn_core::registry::authority_id;
 use cairn_tls::x509::{self, CertificateInfo};
 use rcgen::{
     ExtendedKeyUsagePurpose::{self, ClientAuth, ServerAuth},

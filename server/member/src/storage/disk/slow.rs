@@ -202,7 +202,8 @@ impl VFile for TimedFile {
 mod tests {
     use super::*;
     use cairn_engine::io::StdVfs;
-    use cairn_host::log::{Log, LogConfig, LogLevel, LogOutput, Value};
+    use cairn_host::log::{Log, LogConfig, LogLevel, LogOutput};
+    use serde_json::Value;
 
     #[test]
     fn a_segment_that_was_opened_as_a_spare_belongs_to_the_log() {
