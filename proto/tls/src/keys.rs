@@ -1,10 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Explains why a key cannot be used.
+//! Joins a private key with its certificate, and explains why a key cannot be used.
 //!
-//! Owns      the names of key types and curves, and the reasons: encrypted, too short, or of an unknown type.
-//! Never     puts a part of a private key into a message.
+//! No message contains a part of a private key.
 
-use rustls::pki_types::{PrivateKeyDer, SignatureVerificationAlgorithm, pem::PemObject as _};
+use super::x509;
+use rustls::{
+    crypto::CryptoProvider,
+    pki_types::{CertificateDer, PrivateKeyDer, SignatureVerificationAlgorithm, pem::PemObject as _},
+    sign::CertifiedKey,
+};
 use x509_parser::{asn1_rs::Any, prelude::FromDer as _};
 
 /// Shorter RSA keys are unsafe (AU-26).
@@ -132,6 +136,38 @@ pub fn explain_unusable_private_key(pem: &[u8]) -> String {
         Ok(_) => None,
     };
     reason.unwrap_or_else(|| "the private key is damaged".to_owned())
+}
+
+/// Why a certificate and a key cannot be used as a TLS identity.
+#[derive(Debug, thiserror::Error)]
+pub enum IdentityError {
+    #[error("{0}")]
+    Key(String),
+    #[error("the certificate cannot be read")]
+    Certificate,
+    #[error("tls: private key does not match public key")]
+    Mismatch,
+}
+
+/// Joins a chain with the private key of its leaf certificate. The key is in PEM.
+///
+/// It compares the two itself, because rustls's check refuses certificates of version 1.
+///
+/// # Errors
+/// If one of them cannot be used, or the key does not match the certificate.
+pub fn certified_key(
+    chain: Vec<CertificateDer<'static>>,
+    key_pem: &[u8],
+    provider: &CryptoProvider,
+) -> Result<CertifiedKey, IdentityError> {
+    let private = PrivateKeyDer::from_pem_slice(key_pem).ok();
+    let private = private.and_then(|private| provider.key_provider.load_private_key(private).ok());
+    let private = private.ok_or_else(|| IdentityError::Key(explain_unusable_private_key(key_pem)))?;
+    let public = chain.first().and_then(|leaf| x509::public_key(leaf)).ok_or(IdentityError::Certificate)?;
+    if private.public_key().is_some_and(|key| key.as_ref() != public) {
+        return Err(IdentityError::Mismatch);
+    }
+    Ok(CertifiedKey::new(chain, private))
 }
 
 #[cfg(test)]

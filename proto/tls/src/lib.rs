@@ -8,7 +8,6 @@
 
 mod authorities;
 mod chain;
-mod identity;
 mod keys;
 mod pem;
 mod reasons;
@@ -18,8 +17,7 @@ pub mod x509;
 
 pub use authorities::{TrustStore, check_host};
 pub use chain::{ChainCertificate, ChainError, ConnectionSide};
-pub use identity::{IdentityError, certified_key};
-pub use keys::explain_unusable_private_key;
+pub use keys::{IdentityError, certified_key, explain_unusable_private_key};
 pub use pem::{PemError, parse_certificates, read_certificates};
 pub use reasons::describe_error;
 pub use servers::AcceptAnyServer;

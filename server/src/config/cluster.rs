@@ -1,19 +1,21 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The member's own identity, and the members of a new cluster.
+//! The member's own identity and addresses, and the members of a new cluster.
 //!
 //! Owns      the URLs that are advertised by default (BO-9), and the check of `--initial-cluster` (BO-2, BO-3).
-//! Holds     a member that has data ignores `--initial-cluster` (BO-1).
-//! Never     contacts another member.
+//! Holds     1. a member has a listener for clients and one for peers;
+//!           2. a member that has data ignores `--initial-cluster` (BO-1).
 
-use super::{ConfigError, DaemonOptions, refuse};
+use super::{ConfigError, DaemonOptions, FlagReader, raw::ConfigWarning, refuse};
 use cairn_common::syntax::parse_list;
 use cairn_core::founders::parse_initial_cluster;
 use cairn_host::{
     dns::resolve,
     net::urls::{self, ListenUrl},
 };
+use cairn_member::settings::flags::{DEFAULT_CLIENT_URL, DEFAULT_PEER_URL};
 use cairn_proto::etcdserverpb::Member;
 use std::{
+    cell::LazyCell,
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
     thread,
@@ -40,7 +42,7 @@ pub(crate) fn default_host() -> Option<IpAddr> {
 
 /// If a member listens on all addresses and advertises `default`, it advertises the machine's address instead. Returns
 /// that address.
-pub(crate) fn announce_host(
+fn announce_host(
     announced: &mut [String],
     default: &str,
     listen: &[ListenUrl],
@@ -197,6 +199,54 @@ async fn schemes_and_addresses(url: &str) -> BTreeSet<(&str, SocketAddr)> {
     let Some((scheme, authority)) = url.split_once("://") else { return BTreeSet::new() };
     let addresses = resolve(authority).await.unwrap_or_default();
     addresses.into_iter().map(|address| (scheme, address)).collect()
+}
+
+pub(super) struct MemberAddresses {
+    pub listen_client: Vec<ListenUrl>,
+    pub listen_peer: Vec<ListenUrl>,
+    pub advertise_peer: Vec<String>,
+    pub advertise_client: Vec<String>,
+    pub listen_client_http: Vec<ListenUrl>,
+    pub listen_metrics: Vec<ListenUrl>,
+}
+
+impl MemberAddresses {
+    /// `host` returns the machine's own address.
+    pub(super) fn new(
+        read: &FlagReader<'_>,
+        host: impl FnOnce() -> Option<IpAddr>,
+        warnings: &mut Vec<ConfigWarning>,
+    ) -> Result<MemberAddresses, ConfigError> {
+        let mut all = MemberAddresses {
+            listen_client: read.listeners("listen-client-urls")?,
+            listen_peer: read.listeners("listen-peer-urls")?,
+            advertise_peer: read.announced("initial-advertise-peer-urls")?,
+            advertise_client: read.announced("advertise-client-urls")?,
+            listen_client_http: read.listeners("listen-client-http-urls")?,
+            listen_metrics: read.listeners("listen-metrics-urls")?,
+        };
+        let host = LazyCell::new(host);
+        let for_peers = announce_host(&mut all.advertise_peer, DEFAULT_PEER_URL, &all.listen_peer, || *host);
+        let for_clients =
+            announce_host(&mut all.advertise_client, DEFAULT_CLIENT_URL, &all.listen_client, || *host);
+        if let Some(host) = for_peers.or(for_clients) {
+            let message = "detected default host for advertise";
+            warnings.push(ConfigWarning { warning: false, message, field: "host", value: host.to_string() });
+        }
+        Ok(all)
+    }
+
+    pub(super) fn check(&self, read: &FlagReader<'_>) -> Result<(), ConfigError> {
+        let has = |flag| read.raw.text(flag).is_some();
+        // In a config file, etcd does not require the second URL if the first is set.
+        if !read.raw.is_of_file() && has("listen-client-urls") && !has("advertise-client-urls") {
+            return refuse("--advertise-client-urls is required when --listen-client-urls is set explicitly");
+        }
+        if self.listen_client.is_empty() || self.listen_peer.is_empty() {
+            return refuse("--listen-client-urls and --listen-peer-urls need at least one URL each");
+        }
+        Ok(())
+    }
 }
 
 #[cfg(test)]

@@ -6,7 +6,6 @@
 //!           flag is accepted and then silently ignored.
 //! Never     opens a socket or creates a directory.
 
-mod addresses;
 mod auth;
 mod cluster;
 pub(crate) mod discovery;
@@ -17,7 +16,6 @@ mod log;
 mod member;
 #[allow(clippy::disallowed_methods, reason = "no member runs yet")]
 pub mod raw;
-mod reader;
 pub mod removed;
 pub mod tls;
 pub mod traces;
@@ -27,7 +25,6 @@ mod units;
 pub(crate) use cluster::{default_host, has_same_urls, parse_members, position_by_urls};
 pub use gates::FeatureGates;
 
-use addresses::MemberAddresses;
 use cairn_common::syntax::{parse_bool, parse_duration_ns, parse_int, parse_list, parse_uint};
 use cairn_core::repair;
 use cairn_host::{
@@ -35,11 +32,14 @@ use cairn_host::{
     net::urls::{self, ListenUrl},
     security::tls::settings::DialTlsSettings,
 };
-use cairn_member::{MemberOptions, settings::flags::FlagSupport};
+use cairn_member::{
+    MemberOptions,
+    settings::flags::{FLAGS, FlagSupport},
+};
 use cairn_takeover::DataDirs;
+use cluster::MemberAddresses;
 use discovery::DiscoveryMethod;
 use raw::{ConfigWarning, RawConfig};
-use reader::FlagReader;
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
@@ -339,5 +339,52 @@ fn metrics_extensive(read: &FlagReader<'_>) -> Result<bool, ConfigError> {
         "basic" | "" => Ok(false),
         "extensive" => Ok(true),
         other => refuse(format!("--metrics must be basic or extensive, not {other:?}")),
+    }
+}
+
+/// Reads values by flag name, and uses the default if none was given.
+struct FlagReader<'a> {
+    raw: &'a RawConfig,
+}
+
+impl<'a> FlagReader<'a> {
+    fn text(&self, name: &str) -> &'a str {
+        self.raw.text(name).unwrap_or_else(|| {
+            FLAGS.iter().find(|flag| flag.name == name).expect("a flag of the table").default
+        })
+    }
+
+    fn bool(&self, name: &str) -> bool {
+        parse_bool(self.text(name)).expect("checked as given")
+    }
+
+    fn uint(&self, name: &str) -> u64 {
+        parse_uint(self.text(name)).expect("checked as given")
+    }
+
+    fn int(&self, name: &str) -> i64 {
+        parse_int(self.text(name)).expect("checked as given")
+    }
+
+    fn duration(&self, name: &str) -> Result<Duration, ConfigError> {
+        let ns = parse_duration_ns(self.text(name)).expect("checked as given");
+        u64::try_from(ns)
+            .map(Duration::from_nanos)
+            .map_err(|_| ConfigError(format!("--{name}={} must not be negative", self.text(name))))
+    }
+
+    fn listeners(&self, name: &str) -> Result<Vec<ListenUrl>, ConfigError> {
+        parse_list(self.text(name))
+            .iter()
+            .map(|url| url.parse::<ListenUrl>().map_err(|reason| ConfigError(format!("--{name}: {reason}"))))
+            .collect()
+    }
+
+    fn announced(&self, name: &str) -> Result<Vec<String>, ConfigError> {
+        let urls = parse_list(self.text(name));
+        for url in &urls {
+            urls::validate_url(url).map_err(|reason| ConfigError(format!("--{name}: {reason}")))?;
+        }
+        Ok(urls.iter().map(|url| urls::printed(url)).collect())
     }
 }

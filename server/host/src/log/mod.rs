@@ -9,7 +9,6 @@
 //!           3. the length of a line is bounded, and it has no terminal control characters.
 //! Never     formats a key's value or a password: callers only pass fields that may be seen.
 
-mod config;
 #[allow(clippy::disallowed_methods, reason = "a log output has a thread of its own")]
 mod file;
 mod line;
@@ -18,15 +17,13 @@ mod sampler;
 pub(crate) mod sink;
 mod subscriber;
 mod text;
-mod throttle;
 
-pub use config::{LogConfig, LogOutput, LogRotation};
 pub use file::LogFile;
 pub use line::timestamp;
+pub use sampler::LogThrottle;
 pub use sink::{first_write_error, lost_log_lines};
 pub use subscriber::json;
 pub use text::{key, sent};
-pub use throttle::LogThrottle;
 
 use cairn_common::syntax::UnknownName;
 use parking_lot::Mutex;
@@ -37,12 +34,13 @@ use sink::LogSink;
 use std::{
     io,
     panic::Location,
+    path::PathBuf,
     str::FromStr,
     sync::{
         Arc,
         atomic::{AtomicU8, Ordering::Relaxed},
     },
-    time::SystemTime,
+    time::{Duration, SystemTime},
 };
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -230,4 +228,30 @@ impl Log {
     pub fn flush(&self) {
         self.queues().for_each(LineQueue::flush);
     }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LogConfig {
+    pub level: LogLevel,
+    pub console: bool,
+    pub outputs: Vec<LogOutput>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum LogOutput {
+    Stderr,
+    Stdout,
+    Journal,
+    File(PathBuf),
+}
+
+/// When a log file is rotated, and which rotated files (backups) are kept.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LogRotation {
+    pub bytes_max: u64,
+    pub age_max: Option<Duration>,
+    pub backups_max: Option<usize>,
+    /// True if the names of backups have the local time instead of UTC.
+    pub local_time: bool,
+    pub compress: bool,
 }

@@ -1,14 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Sampling: in each second, writes the first 100 lines with the same message, then every 100th (LG-4).
+//! Limits repeated log lines: by sampling all of them, and by a throttle that a caller holds for one line.
 //!
-//! Owns      a fixed table of counters. Two messages may share a counter.
-//! Never     grows.
+//! Sampling writes the first 100 lines with the same message in each second, then every 100th (LG-4). Its table of
+//! counters has a fixed size, so two messages may share a counter.
 
 use super::LogLevel;
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
-    time::{SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
+use tokio::time::Instant;
 
 const COUNTERS: usize = 1024;
 const FIRST: u64 = 100;
@@ -62,6 +63,28 @@ impl LogSampler {
     }
 }
 
+/// Decides when a line is due that may be written once in a period.
+#[derive(Debug)]
+pub struct LogThrottle {
+    period: Duration,
+    last: Option<Instant>,
+}
+
+impl LogThrottle {
+    pub fn new(period: Duration) -> LogThrottle {
+        LogThrottle { period, last: None }
+    }
+
+    /// Returns true if the line is due now. If so, a new period begins.
+    pub fn is_due(&mut self, now: Instant) -> bool {
+        let due = self.last.is_none_or(|last| now.duration_since(last) >= self.period);
+        if due {
+            self.last = Some(now);
+        }
+        due
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -84,5 +107,13 @@ mod tests {
         let later =
             [1, 2].map(|seconds| sampler.sample(LogLevel::Info, "again", now + Duration::from_secs(seconds)));
         assert_eq!(later, [SamplingDecision::Frequent, SamplingDecision::Rare]);
+    }
+
+    #[test]
+    fn a_line_is_due_at_once_and_then_once_in_a_period() {
+        let (begin, minute) = (Instant::now(), Duration::from_secs(60));
+        let mut full = LogThrottle::new(minute);
+        let due: Vec<u32> = (0..=180).filter(|s| full.is_due(begin + minute * *s / 60)).collect();
+        assert_eq!(due, [0, 60, 120, 180]);
     }
 }

@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The metrics about the limits that an operator has set.
+//! The metrics of the limits on clients: those that an operator has set, the memory budget, and admission.
 //!
-//! Owns      the families with a label for a user or a prefix.
-//! Holds     only users and prefixes with a limit are labels, so a cluster without limits shows none of these.
-//! Never     counts.
+//! Only users and prefixes with a limit are labels, so clients cannot increase the number of series.
 
 use cairn_common::syntax::MetricsText;
 use cairn_core::limits::LimitStatus;
+use cairn_host::memory::{MemoryBudget, MemoryPool, PoolStats};
+use cairn_member::AdmissionMetrics;
 
 /// The second label of a sample, if it has one, and its value for one limit.
 type Sample = (&'static [(&'static str, &'static str)], fn(&LimitStatus) -> f64);
@@ -103,6 +103,49 @@ pub(crate) fn render_limits(limits: &[LimitStatus]) -> String {
                 }
             }
         }
+    }
+    text.into_string()
+}
+
+type PoolFamily = (&'static str, &'static str, &'static str, fn(&PoolStats) -> u64);
+
+#[rustfmt::skip]
+const POOL_FAMILIES: [PoolFamily; 5] = [
+    ("cairn_memory_pool_bytes", "gauge", "Size of each pool of the memory budget.", |pool| pool.size_bytes as u64),
+    ("cairn_memory_reserved_bytes", "gauge", "Bytes that clients hold of each pool.", |pool| pool.used_bytes as u64),
+    ("cairn_memory_waiting", "gauge", "Requests and responses that wait for memory.", |pool| pool.waiting as u64),
+    ("cairn_memory_waits_total", "counter", "Requests and responses that had to wait for memory.", |pool| pool.waits),
+    ("cairn_memory_refusals_total", "counter", "Streams and watchers refused for lack of memory.", |pool| pool.rejections),
+];
+
+/// Returns the text of these metrics. A proxy has no admission.
+pub(crate) fn render_clients(budget: &MemoryBudget, admission: Option<AdmissionMetrics>) -> String {
+    let mut text = MetricsText::default();
+    text.gauge("cairn_memory_budget_bytes", "The memory for all clients together.", budget.bytes());
+    for (name, kind, help, value) in POOL_FAMILIES {
+        text.family(name, kind, help);
+        for pool in MemoryPool::ALL {
+            text.sample(name, &[("pool", pool.name())], value(&budget.stats(pool)));
+        }
+    }
+    if let Some(AdmissionMetrics { stats, waits, waited_seconds }) = admission {
+        text.gauge("cairn_admission_waiting", "Writes that wait for their turn.", stats.queued_writes);
+        text.counter("cairn_admission_waits_total", "Writes that had to wait for their turn.", waits);
+        text.counter(
+            "cairn_admission_wait_seconds_total",
+            "Time that writes spent waiting in the admission queue.",
+            waited_seconds,
+        );
+        text.gauge(
+            "cairn_admission_window_bytes",
+            "Limit on the bytes of writes that are admitted but not yet applied.",
+            stats.window_bytes,
+        );
+        text.gauge(
+            "cairn_admission_paced",
+            "1 while checkpoints slow heavy writers down.",
+            u8::from(stats.is_paced),
+        );
     }
     text.into_string()
 }

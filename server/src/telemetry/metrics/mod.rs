@@ -6,10 +6,8 @@
 //!           missing ones.
 //! Never     takes a lock while it serves a request, except when a client version appears for the first time.
 
-mod clients;
 mod damage;
 mod grpc;
-mod health;
 mod limits;
 mod peers;
 mod process;
@@ -17,10 +15,9 @@ mod store;
 mod traffic;
 mod values;
 
-pub(crate) use clients::render_clients;
 pub use damage::reexec_variable;
 pub use grpc::{CODES, GrpcMetrics};
-pub(crate) use limits::render_limits;
+pub(crate) use limits::{render_clients, render_limits};
 pub(crate) use process::{descriptor_limit, descriptors_used};
 pub use traffic::TrafficMetrics;
 pub(crate) use traffic::{StreamApi, WatchSent};

@@ -1,12 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The metrics about the other members.
+//! The metrics about the other members, and about the health by which this one forwards its clients to them.
 //!
 //! Owns      the families with a label for each peer, the statistics on promotions, and those on refused callers.
 //! Holds     a single member shows no families with a label for each peer.
 //! Never     counts.
 
+use super::Metrics;
 use cairn_common::syntax::MetricsText;
-use cairn_member::{MemberStatus, PeerStats};
+use cairn_core::replica::Health;
+use cairn_member::{Forwarder, Member, MemberStatus, PeerStats};
 
 /// Name, type, label and help of a family, and its value for one peer.
 type Family = (&'static str, &'static str, &'static str, &'static str, Value);
@@ -91,5 +93,27 @@ pub(super) fn render(text: &mut MetricsText, status: &MemberStatus) {
         for peer in &status.peers {
             text.sample(name, &[(label, &format!("{:x}", peer.id))], value(peer));
         }
+    }
+}
+
+impl Metrics {
+    pub(crate) fn render_health(&self, member: &Member) -> String {
+        let mut text = MetricsText::default();
+        let current = member.health();
+        text.family("cairn_member_health", "gauge", "1 for the member's current state of health.");
+        for (health, name) in Health::NAMES {
+            text.sample("cairn_member_health", &[("state", name)], u64::from(health == current));
+        }
+        text.counter(
+            "cairn_forwarded_calls_total",
+            "Calls that a peer has served for this member.",
+            self.forwarded_calls.get(),
+        );
+        text.gauge(
+            "cairn_forwarded_watch_streams",
+            "Watch streams that a peer serves for this member.",
+            Forwarder(member).forwarded_watches(),
+        );
+        text.into_string()
     }
 }

@@ -6,8 +6,8 @@
 //! Holds     a slow handshake delays no other, because each runs on its connection's own task.
 //! Never     serves a request.
 
-use super::{ListenerTls, handshake_error::HandshakeError, reverse, settings};
-use crate::dns::resolve_peer;
+use super::{ListenerTls, handshake_error::HandshakeError, settings};
+use crate::dns::{names_of, resolve_peer};
 use cairn_tls::x509::{self, CertificateInfo};
 use futures_util::{StreamExt as _, stream};
 use rustls::{pki_types::CertificateDer, server::Acceptor};
@@ -126,7 +126,7 @@ async fn check_address(facts: &CertificateInfo, address: IpAddr) -> Result<(), A
         return Ok(());
     }
     if !plain.is_empty() {
-        let names = reverse::names_of(address).await;
+        let names = names_of(address).await;
         if plain.iter().any(|plain| names.iter().any(|name| name.eq_ignore_ascii_case(plain))) {
             return Ok(());
         }

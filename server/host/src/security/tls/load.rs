@@ -7,10 +7,9 @@
 
 use super::{
     TlsSource,
-    clients::ClientVerifier,
     policy::CertificatePolicy,
-    servers::ServerVerifier,
     settings::{self, AllowedSubjects, DialTlsSettings, ListenerTlsSettings, ServerTrust, TlsProtocol},
+    verifiers::{ClientVerifier, ServerVerifier},
 };
 use cairn_tls::{
     AcceptAnyServer, ChainCertificate, ConnectionSide, IdentityError, TrustStore, certified_key,

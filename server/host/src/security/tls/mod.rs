@@ -9,7 +9,6 @@
 //! Never     writes a key, except into the file that was asked for.
 
 pub mod accept;
-mod clients;
 pub mod dial;
 pub mod expiries;
 pub mod gather;
@@ -17,13 +16,12 @@ pub mod handshake_error;
 #[allow(clippy::disallowed_methods, reason = "async code calls it through a blocking thread")]
 pub mod load;
 pub(crate) mod policy;
-mod reverse;
 #[allow(clippy::disallowed_methods, reason = "no member runs yet")]
 pub mod self_signed;
-mod servers;
 pub mod settings;
 #[cfg(test)]
 mod table;
+mod verifiers;
 
 pub use policy::revocation_of;
 

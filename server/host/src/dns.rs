@@ -6,16 +6,18 @@
 //!           2. a name has one lookup at a time, and a peer that was resolved before delays no caller for long.
 //! Never     treats an address as an identity: a certificate, a handshake or a request identifies the member.
 
-mod race;
-
+use crate::blocking::run_blocking;
 use futures_util::future::BoxFuture;
+use hickory_resolver::{
+    TokioResolver,
+    net::NetError,
+    proto::rr::{Name, RData},
+};
 use parking_lot::Mutex;
-use race::race_name_servers;
-pub(crate) use race::system_resolver;
 use std::{
     collections::BTreeMap,
     io,
-    net::{SocketAddr, ToSocketAddrs as _},
+    net::{IpAddr, SocketAddr, ToSocketAddrs as _},
     sync::{Arc, LazyLock},
     thread,
     time::{Duration, Instant},
@@ -24,7 +26,7 @@ use tokio::{
     sync::watch,
     time::{sleep, timeout},
 };
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 /// Callers wait this long after the start of a lookup. Then they take the last good addresses. If there are none,
 /// or they need current ones, they ask all DNS servers at once.
@@ -33,8 +35,15 @@ const LOOKUP_WAIT: Duration = Duration::from_millis(250);
 const SLOW_LOOKUP: Duration = Duration::from_secs(2);
 /// The maximum number of cached names.
 const NAMES_MAX: usize = 256;
+/// A DNS server that is asked directly has this long to respond.
+const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
+/// `resolv.conf` names at most this many servers.
+const SERVERS_MAX: usize = 3;
+/// At most this many names of an address are used.
+const REVERSE_NAMES_MAX: usize = 64;
 
-/// All dialers and listeners of the process share it, because a released dialer has no room for a field.
+/// All dialers and listeners of the process share it. Dialers are created often, and a name must keep its last good
+/// addresses and its one running lookup across them.
 #[allow(clippy::disallowed_methods, reason = "each lookup has a thread of its own")]
 static RESOLVER: LazyLock<Resolver> = LazyLock::new(|| {
     Resolver::new(
@@ -190,6 +199,50 @@ fn record(name: &Mutex<NameState>, authority: &str, found: &LookupResult, took: 
     }
 }
 
+/// Asks all of the machine's DNS servers at once for the addresses of a host and a port. Returns `None` if no server
+/// has any.
+///
+/// The system's resolver waits 5 s for each server that is down. This only supplements it, because that resolver also
+/// knows sources other than DNS.
+async fn race_name_servers(authority: &str) -> Option<Vec<SocketAddr>> {
+    let (host, port) = authority.rsplit_once(':')?;
+    let port = port.parse().ok()?;
+    let found = system_resolver().await.ok()?.lookup_ip(host).await.ok()?;
+    let addresses = Vec::from_iter(found.iter().map(|address| SocketAddr::new(address, port)));
+    (!addresses.is_empty()).then_some(addresses)
+}
+
+/// Returns a resolver that asks each of the machine's DNS servers once, and all at the same time.
+#[allow(clippy::disallowed_methods, reason = "it runs on a blocking thread")]
+async fn system_resolver() -> Result<TokioResolver, NetError> {
+    // The builder reads `resolv.conf` and the hosts file.
+    run_blocking(|| {
+        let mut builder = TokioResolver::builder_tokio()?;
+        builder.options_mut().timeout = SERVER_TIMEOUT;
+        builder.options_mut().attempts = 1;
+        builder.options_mut().num_concurrent_reqs = SERVERS_MAX;
+        builder.build()
+    })
+    .await
+}
+
+/// Returns the names of an address in the hosts file and in DNS, or none if no DNS server is known or answers.
+pub(crate) async fn names_of(address: IpAddr) -> Vec<String> {
+    let found = lookup_names(address).await;
+    found
+        .inspect_err(|error| debug!(%address, %error, "cannot find the names of an address"))
+        .unwrap_or_default()
+}
+
+async fn lookup_names(address: IpAddr) -> Result<Vec<String>, NetError> {
+    let found = system_resolver().await?.reverse_lookup(Name::from(address)).await?;
+    let names = found.answers().iter().filter_map(|record| match &record.data {
+        RData::PTR(name) => Some(name.0.to_utf8().trim_end_matches('.').to_ascii_lowercase()),
+        _ => None,
+    });
+    Ok(names.take(REVERSE_NAMES_MAX).collect())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -260,5 +313,10 @@ mod tests {
             answer(&resolver, || answers.send(found).expect("it waits")).await;
             assert_eq!(resolver.resolve(NAME).await.ok(), Some(expected));
         }
+    }
+
+    #[tokio::test]
+    async fn the_loopback_has_its_name_of_the_hosts_file() {
+        assert!(names_of(IpAddr::from([127, 0, 0, 1])).await.contains(&"localhost".to_owned()));
     }
 }

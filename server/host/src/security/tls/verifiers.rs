@@ -1,17 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Checks the certificates of callers at a listener.
+//! Checks the certificates of callers at a listener, and of the members that this one dials.
 //!
-//! Owns      the check of chain, purpose and subject, and the difference between a member and a client.
-//! Holds     at the peer port, a certificate must allow both server and client authentication. A member's certificate
-//!           is, and a client's is not (TL-14). The operator can turn this off.
-//! Never     reads a file.
+//! At the peer port, a caller's certificate must allow both server and client authentication. A member's certificate
+//! does, and a client's does not (TL-14). The operator can turn this off.
 
 use super::policy::{CertificatePolicy, PolicyViolation};
 use cairn_tls::{ConnectionSide, TrustStore, check_tls12, check_tls13, x509};
 use rustls::{
     DigitallySignedStruct, DistinguishedName, Error, SignatureScheme,
-    client::danger::HandshakeSignatureValid,
-    pki_types::{CertificateDer, UnixTime},
+    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+    pki_types::{CertificateDer, ServerName, UnixTime},
     server::danger::{ClientCertVerified, ClientCertVerifier},
 };
 
@@ -44,6 +42,51 @@ impl ClientCertVerifier for ClientVerifier {
             return Err(PolicyViolation::Client(holder).into());
         }
         Ok(ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        check_tls12(message, cert, dss, self.authorities.algorithms())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        check_tls13(message, cert, dss, self.authorities.algorithms())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.authorities.schemes()
+    }
+}
+
+/// Accepts a certificate from a trusted CA for the dialled host. It checks the chain, the host, revocation and
+/// the subject, in this order.
+#[derive(Debug)]
+pub(crate) struct ServerVerifier {
+    pub authorities: TrustStore,
+    pub policy: CertificatePolicy,
+}
+
+impl ServerCertVerifier for ServerVerifier {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        host: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let verified = self.authorities.verify_server_cert(end_entity, intermediates, host, ocsp, now)?;
+        self.policy.check(end_entity, intermediates)?;
+        Ok(verified)
     }
 
     fn verify_tls12_signature(
