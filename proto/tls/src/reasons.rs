@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Why a certificate is refused, in the words of Go's `crypto/x509`.
-//!
-//! Owns      the error messages. Operators and test suites search for Go's words (TL-7).
-//! Never     gives advice: that depends on the flags of each binary.
+//! Why a certificate is refused, in the words of Go's `crypto/x509`, which operators and test suites search for (TL-7).
 
 use rustls::CertificateError;
 use std::net::IpAddr;

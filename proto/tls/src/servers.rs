@@ -1,9 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Verifies the certificate of a dialled server.
 //!
-//! Owns      chain and hostname verification. Without CAs, it only checks that the server has the certificate's private
-//!           key.
-//! Never     reads a file.
+//! Without CAs, it only checks that the server has the certificate's private key.
 
 use super::{
     authorities::{TrustStore, check_host},

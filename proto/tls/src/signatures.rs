@@ -1,8 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The proof in a handshake that the peer has the private key of its certificate.
-//!
-//! Owns      the check of that signature, also for certificates that webpki cannot read, such as those of version 1.
-//! Never     decides whether a certificate is trusted.
+//! Checks the proof in a handshake that the peer has the private key of its certificate, also for certificates that
+//! webpki cannot read, such as those of version 1.
 
 use super::{chain::is_signed, x509};
 use rustls::{

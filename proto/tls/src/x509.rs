@@ -1,8 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The parts of a certificate that Cairn itself uses, and of a certificate revocation list (CRL).
+//! Parses the parts of a certificate and of a certificate revocation list (CRL) that Cairn itself uses.
 //!
-//! Owns      the parsing of names, serial numbers and dates.
-//! Never     verifies a certificate: it is already verified, or is our own.
+//! It verifies nothing, so a certificate must be verified already, or be our own.
 
 use rustls::pki_types::{CertificateRevocationListDer, pem::PemObject as _};
 use std::{

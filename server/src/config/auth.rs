@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The flags of authentication.
-//!
-//! Owns      the syntax of `--auth-token`, and the range of `--bcrypt-cost`.
-//! Never     reads a key's file: `jwt` does.
 
 use super::{ConfigError, FlagReader, raw::ConfigWarning, refuse, warn};
 use cairn_common::syntax::parse_duration_ns;

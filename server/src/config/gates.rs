@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Feature gates: `--feature-gates=A=true,B=false` (FL-5).
-//!
-//! Owns      their syntax, the two gates that set all gates of a stage, and the list of gates that the daemon uses.
-//! Never     decides the effect of a gate.
 
 use super::{ConfigError, raw::ConfigWarning};
 use cairn_common::syntax::{parse_bool, parse_list};

@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The logging flags.
-//!
-//! Owns      the names of formats and outputs, and the keys for rotation.
-//! Never     opens an output.
 
 use super::{ConfigError, FlagReader, refuse};
 use cairn_common::syntax::parse_list;

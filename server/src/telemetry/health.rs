@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The checks of `/livez` and `/readyz`.
-//!
-//! Owns      their names and their order, for the pages and for the metrics.
-//! Never     runs a check: `api::web::health` does.
 
 /// One check of `/livez` or `/readyz`.
 #[derive(Clone, Copy)]

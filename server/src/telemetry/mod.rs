@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What a member reports about itself, apart from its log output.
-//!
-//! Owns      metrics, traces and health checks.
-//! Never     changes a member.
+//! What a member reports about itself: metrics, traces and health checks.
 
 pub(crate) mod cert_expiry;
 pub(crate) mod health;

@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Passes events of the member's threads to the log output and the metrics.
-//!
-//! Owns      the warning for a slow apply (LG-7).
-//! Never     blocks the thread that reports an event.
+//! Passes events of the member's threads to the log output (LG-7) and the metrics, without blocking those threads.
 
 use crate::telemetry::metrics::{self, Metrics};
 use cairn_common::syntax::format_duration;

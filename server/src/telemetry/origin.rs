@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The origin of a call, as the load statistics and the audit log name it.
-//!
-//! Owns      the names of user and method in both.
-//! Never     checks a permission.
 
 use cairn_proto::policy::{Rpc, Wait};
 use std::sync::Arc;

@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Durations as Go reads and prints them, and with days.
-//!
-//! Owns      the units of time, and Go's words for a wrong duration.
-//! Never     reads a clock or a calendar: a day has 24 hours.
+//! Durations as Go reads and prints them, and with days of 24 hours.
 
 use crate::syntax::{scaled, split_number};
 use std::{fmt, time::Duration};

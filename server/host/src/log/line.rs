@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The text of one log line.
-//!
-//! Owns      the order of the keys and the form of the time.
-//! Never     writes anywhere.
 
 use super::{Field, LogLevel, Value, text};
 use jiff::Timestamp;

@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Text from clients and other outside sources in a log line.
-//!
-//! Owns      how much of a key and of a field is written, and which characters are escaped.
-//! Never     splits a character.
+//! Shortens and escapes text from clients and other outside sources for a log line, without splitting a character.
 
 use std::borrow::Cow;
 

@@ -3,10 +3,6 @@
 //!
 //! Code that allocates for a client first takes a [`Reservation`] from that client's [`Account`]. The [`MemoryBudget`]
 //! is divided into pools, so that a request never waits for memory that only its own response could free.
-//!
-//! Owns      the pools, the shares of connections, addresses and users, and the default size.
-//! Holds     the invariants at the top of each file.
-//! Never     allocates for a client, or knows what the bytes are for.
 
 mod account;
 mod budget;

@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Connects the tasks of `cairn_scheduler::inline` to hyper and to tokio.
-//!
-//! Owns      the executor for hyper, and moving a task back to its own runtime.
-//! Never     decides which thread polls a task.
 
 pub use cairn_scheduler::inline::InlineTask;
 

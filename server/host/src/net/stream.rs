@@ -1,9 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A connection over any kind of socket, plain or with TLS.
-//!
-//! Owns      one type for all of them, dialled or accepted, so that the code that serves requests is compiled only
-//!           once.
-//! Never     looks at the bytes.
+//! One type for connections over any kind of socket, plain or with TLS, so that the code that serves requests is
+//! compiled only once.
 
 use crate::security::tls::gather::BatchingTlsStream;
 use std::{

@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The exit codes of the process.
-//!
-//! Owns      the codes and their meanings, as `--help` lists them, and the other ways in which a run ends.
-//! Never     ends the process.
 
 use crate::process::signals::StopSignal;
 use cairn_engine::io::SIGBUS_EXIT_CODE;

@@ -1,9 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The process as the operating system sees it.
-//!
-//! Owns      signals, exit codes, resource limits, unavailable protections, systemd notifications, the requests of
-//!           `cairnctl recover --in-place`, and the failpoints of test builds.
-//! Never     knows a member or a client.
 
 pub mod exit;
 pub mod failpoints;

@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The process's resource limits (rlimits).
-//!
-//! Owns      the limits of open files and of core dumps, and the lock that keeps pages in memory.
-//! Never     reads a limit for other modules: `metrics` does.
 
 use rustix::{
     io,

@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Notifies systemd that the service is ready, or that its start needs more time.
-//!
-//! Owns      the datagrams to the socket in `NOTIFY_SOCKET`.
-//! Never     sends anything else: no STOPPING, no watchdog (SD-1).
+//! Notifies systemd that the service is ready, or that its start needs more time. It sends nothing else (SD-1).
 
 use super::protections::{self, Protection};
 use std::{

@@ -1,8 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Detects whether files have changed since they were read.
-//!
-//! Owns      the metadata to compare: the file that a path resolves to, its size, and its mtime and ctime.
-//! Never     reads a file.
+//! Detects whether files have changed since they were read, by the file that a path resolves to, its size, its mtime
+//! and its ctime.
 
 use std::{fs, os::unix::fs::MetadataExt as _, path::Path};
 

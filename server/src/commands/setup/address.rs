@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The name and the address that a new member advertises.
-//!
-//! Owns      their defaults, and the prompt to choose one of several addresses.
-//! Never     guesses between several.
+//! The name and the address that a new member advertises. If the machine has several addresses, the operator chooses.
 
 use super::{
     error::SetupError,

@@ -1,8 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Why `cairn init`, `join`, `token` or `dev` fails.
 //!
-//! Owns      the texts. Each names the cause and the next step.
-//! Never     includes a token.
+//! Each text names the cause and the next step, and none includes a token.
 
 use crate::enrollment::join::JoinError;
 use cairn_host::security::{pki::token::MistypedToken, tls::load::TlsError};

@@ -1,8 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The command lines of `cairn init`, `join`, `token` and `dev`.
 //!
-//! Owns      their flags and help texts.
-//! Never     parses a token, because an error would print it.
+//! A token is not parsed here, because an error would print it.
 
 use cairn_common::syntax::{TimeUnits, parse_time_ns};
 use clap::{Args, Parser, value_parser};

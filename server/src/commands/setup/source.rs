@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What `cairn init --from` names, and the command of `cairnctl` that reads it.
-//!
-//! Owns      the kinds of sources, and which flags fit each.
-//! Never     reads or changes a source itself.
 
 use super::{error::SetupError, flags::SourceFlags};
 use cairn_core::repair::store_file;

@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The storage engine's statistics for a dashboard: what keeps space from being reused, and how long locks were held.
-//!
-//! Owns      the families `cairn_store_*`.
-//! Never     reads the engine: the member's status has its statistics.
 
 use cairn_common::syntax::MetricsText;
 use cairn_engine::LockKind;

@@ -1,7 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Counters, gauges and histograms that many threads change at once.
-//!
-//! Never     knows the name of a metric.
 
 use cairn_common::syntax::{HistogramValues, MetricsText};
 use std::{

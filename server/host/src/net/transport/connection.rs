@@ -1,10 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! State that the requests of a connection share with its handshake and its task: whether requests are active, whether
 //! the other end has presented a certificate or has stopped sending, and whether the connection was abused.
-//!
-//! Owns      its memory account, a counter, its flags, its refusal, and the work that continues the connection after an
-//!           upgrade.
-//! Never     detects a flood: `cairn-http2` does.
 
 use crate::memory::Account;
 use cairn_proto::errors::WireError;

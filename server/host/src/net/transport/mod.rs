@@ -1,10 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The HTTP transport that the client and peer ports share.
-//!
-//! Owns      the tasks of connections, the bodies of requests and responses, and the bounds on responses that
-//!           nobody reads.
-//! Holds     the invariants at the top of each file.
-//! Never     knows a member or the meaning of a request.
 
 pub mod body;
 pub mod buckets;

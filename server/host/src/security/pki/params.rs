@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The content of the certificates that Cairn issues.
-//!
-//! Owns      their names, key usages and validity periods.
-//! Never     signs or stores one.
 
 use crate::security::tls::load::TlsError;
 use rcgen::{

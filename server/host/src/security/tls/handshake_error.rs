@@ -1,8 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A failed handshake: the error in the words of Go's TLS, and advice.
 //!
-//! Owns      the texts. Operators and test suites search the log for Go's words (TL-7).
-//! Never     sends the other end more than the TLS alert.
+//! Operators and test suites search the log for Go's words (TL-7). The other end receives only the TLS alert.
 
 use super::policy::PolicyViolation;
 use crate::log::json;

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Chains of certificates with Go's verdicts, for tests.
-//!
-//! Owns      the reading of `tests/data/certificates.tsv`, which the program in `tests/certificates` writes.
+//! Tests chains of certificates against Go's verdicts in `tests/data/certificates.tsv`, which the program in
+//! `tests/certificates` writes.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
