@@ -127,7 +127,7 @@ mod tests {
         let (path, line) = text.split_once(':').expect("a colon");
         assert_eq!(path, "log/line.rs");
         assert!(line.parse::<u32>().is_ok());
-        assert_eq!(caller("server/member/src/storage/open.rs", 7), "member/open.rs:7");
+        assert_eq!(caller("server/member/src/handle.rs", 7), "member/handle.rs:7");
         assert_eq!(caller("src/main.rs", 7), "src/main.rs:7");
     }
 }
