@@ -12,6 +12,7 @@ use super::{
     log::EtcdEntry,
     membership::{self, MembershipError, parse_change},
     preflight::cluster_version,
+    v2::correct_roles,
     v2::{V2Request, V2Snapshot},
 };
 use crate::bbolt::ReadAt;
@@ -34,23 +35,6 @@ pub struct Roster {
     misrecorded: BTreeSet<u64>,
     /// With a limit of one learner: the members that a later entry shows to have been accepted.
     accepted: Option<BTreeSet<u64>>,
-}
-
-/// Gives each record the role that Raft's configuration has for it. Returns the learners that were recorded as voters.
-pub(super) fn correct_roles(members: &mut Members, voters: &[u64], learners: &[u64]) -> BTreeSet<u64> {
-    let mut misrecorded = BTreeSet::new();
-    for mut member in Vec::from_iter(members.iter().cloned()) {
-        let was_learner = is_learner(&member);
-        if !was_learner && learners.contains(&member.id) {
-            misrecorded.insert(member.id);
-        }
-        let is_learner = learners.contains(&member.id) || (was_learner && !voters.contains(&member.id));
-        if is_learner != was_learner {
-            member.raft_attributes.get_or_insert_default().is_learner = is_learner;
-            members.restore(member);
-        }
-    }
-    misrecorded
 }
 
 /// Only a change under etcd 3.5 or later stores one, and a restore leaves that of the old cluster. So it says nothing

@@ -12,10 +12,9 @@
 use super::{
     MemberRecord,
     log::{ENTRY, EtcdEntry, RECORD_BYTES_MAX, SnapshotRecord, VoterLists, WalRecord},
-    roster::correct_roles,
 };
 use bytes::Bytes;
-use cairn_core::state::members::Members;
+use cairn_core::state::members::{Members, is_learner};
 use cairn_proto::membershippb::Attributes;
 use prost::{Message, encoding::decode_varint};
 use serde::{Deserialize, Serialize};
@@ -268,4 +267,21 @@ fn verified_entry(record: &[u8], checksum_before: u32) -> Option<EtcdEntry> {
     let record = WalRecord::decode(record).ok()?;
     let is_whole = crc32c::crc32c_append(checksum_before, &record.data) == record.checksum;
     is_whole.then(|| EtcdEntry::decode(record.data).ok())?
+}
+
+/// Gives each record the role that Raft's configuration has for it. Returns the learners that were recorded as voters.
+pub(super) fn correct_roles(members: &mut Members, voters: &[u64], learners: &[u64]) -> BTreeSet<u64> {
+    let mut misrecorded = BTreeSet::new();
+    for mut member in Vec::from_iter(members.iter().cloned()) {
+        let was_learner = is_learner(&member);
+        if !was_learner && learners.contains(&member.id) {
+            misrecorded.insert(member.id);
+        }
+        let is_learner = learners.contains(&member.id) || (was_learner && !voters.contains(&member.id));
+        if is_learner != was_learner {
+            member.raft_attributes.get_or_insert_default().is_learner = is_learner;
+            members.restore(member);
+        }
+    }
+    misrecorded
 }
