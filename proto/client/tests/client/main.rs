@@ -1,5 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `Client` against a `TestServer`. It is one test, because it looks at the whole process.
+//! `Client` against a `TestServer`, and the programs of the last release's docs. It is one test, because it looks at the
+//! whole process and changes its working directory.
+
+mod released_docs;
 
 use cairn::{TestServer, commands::cert};
 use cairn_client::{Client, Endpoint, Transaction};
@@ -28,6 +31,7 @@ fn process_state() -> (Vec<String>, usize) {
 
 #[test]
 fn servers_and_clients_work_and_leave_the_process_as_it_was() -> TestResult {
+    released_docs::crash_if_child()?;
     // The C library handles a signal of its own from the first thread on.
     let _first_thread = std::thread::spawn(|| {
         loop {
@@ -38,6 +42,7 @@ fn servers_and_clients_work_and_leave_the_process_as_it_was() -> TestResult {
     let dir = tempfile::tempdir()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
+        Box::pin(released_docs::programs_still_run()).await?;
         Box::pin(tls_and_a_login_admit_only_the_right_client(dir.path())).await?;
         let server = TestServer::start_with(&["-auto-tls=false"])?;
         Box::pin(a_later_endpoint_with_tls_is_never_dialled_without_it(&server)).await?;
