@@ -10,7 +10,6 @@ mod cluster;
 pub mod diagnosis;
 mod load;
 mod members_file;
-pub mod text;
 pub mod times;
 
 #[allow(clippy::all, clippy::pedantic, rust_2018_idioms, rustdoc::all)]

@@ -5,7 +5,8 @@
 //! Holds     a list has at most [`ROWS_MAX`] rows.
 //! Never     counts a request.
 
-use crate::{Load, LoadRow, text::percent};
+use crate::{Load, LoadRow};
+use cairn_common::text::percent;
 use std::collections::BTreeMap;
 
 /// A request weighs as much as this many bytes.

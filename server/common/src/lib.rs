@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Small pure parts that several crates share: the syntax of values and metrics, and the token bucket of all rates.
+//! Small pure parts that several crates share: the syntax of values and metrics, text for people, and the token bucket.
 
 pub mod bucket;
 pub mod syntax;
+pub mod text;

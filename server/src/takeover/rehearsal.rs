@@ -20,8 +20,8 @@ use super::{
 use crate::config::DaemonOptions;
 use backon::{ConstantBuilder, Retryable as _};
 use cairn_client::{Channel, ConnectionOptions, Endpoint};
+use cairn_common::text::counted;
 use cairn_etcd::{Release, ReplayError};
-use cairn_insight::text::counted;
 use cairn_member::peer::transport::dialer::PeerDialer;
 use cairn_takeover::{DataDirs, EtcdFiles, TakeoverError, outer_wal_dir};
 use serde::Serialize;

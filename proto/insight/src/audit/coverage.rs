@@ -7,8 +7,8 @@
 //! Never     reads a line, or compares the audit logs of two members.
 
 use super::{AuditMark, MarkEvent};
-use crate::{AuditCoverage, AuditGap, AuditQuery, AuditedMember, text::counted};
-use cairn_common::syntax::escape_bytes;
+use crate::{AuditCoverage, AuditGap, AuditQuery, AuditedMember};
+use cairn_common::{syntax::escape_bytes, text::counted};
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, HashMap},

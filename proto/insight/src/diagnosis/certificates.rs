@@ -6,10 +6,8 @@
 //! Never     advises a command for another kind of cluster.
 
 use super::{Finding, Severity};
-use crate::{
-    ClusterFacts, MemberFacts, ShownCertificate,
-    text::{counted, listed, shell_word},
-};
+use crate::{ClusterFacts, MemberFacts, ShownCertificate};
+use cairn_common::text::{counted, listed, shell_word};
 use std::collections::BTreeMap;
 
 const DAY_S: i64 = 86_400;

@@ -6,11 +6,11 @@
 //! Never     looks at a disk.
 
 use super::{Finding, Severity};
-use crate::{
-    ClusterFacts, LoadRow, MemberFacts,
+use crate::{ClusterFacts, LoadRow, MemberFacts};
+use cairn_common::{
+    syntax::format_size,
     text::{counted, grouped, rounded, span},
 };
-use cairn_common::syntax::format_size;
 
 /// A client floods if it has this share of the load, and passes one of the three limits below.
 const FLOOD_PERCENT_MIN: u32 = 50;

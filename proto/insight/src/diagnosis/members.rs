@@ -5,10 +5,8 @@
 //! Never     looks at a disk or a client.
 
 use super::{Finding, Severity};
-use crate::{
-    CLUSTER_MISMATCH, ClusterFacts, EventKind, MemberFacts, Presence, Role, Standby,
-    text::{counted, grouped, listed, shell_word, span},
-};
+use crate::{CLUSTER_MISMATCH, ClusterFacts, EventKind, MemberFacts, Presence, Role, Standby};
+use cairn_common::text::{counted, grouped, listed, shell_word, span};
 
 const LAG_ENTRIES_MAX: u64 = 20_000;
 /// More elections than this within `ELECTIONS_MS` are too many. A rolling restart of five members stays below.

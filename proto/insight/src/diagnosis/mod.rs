@@ -17,7 +17,8 @@ mod takeover;
 #[cfg(test)]
 mod tests;
 
-use crate::{ClusterFacts, text::counted};
+use crate::ClusterFacts;
+use cairn_common::text::counted;
 pub use certificates::{CERTIFICATE_DAYS_MIN, ENDED_DAYS_MAX};
 use serde::Serialize;
 pub use takeover::takeover_finding;

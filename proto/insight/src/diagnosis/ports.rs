@@ -2,7 +2,8 @@
 //! Findings about ports that give every caller full access. Each member decides which of its URLs do.
 
 use super::{Finding, Severity};
-use crate::{ClusterFacts, MemberFacts, text::listed};
+use crate::{ClusterFacts, MemberFacts};
+use cairn_common::text::listed;
 
 // finding: client-port-open | Warning | Authentication is off, and a client URL requires no certificate although it is
 //     on the network or `--client-cert-auth` is set.

@@ -6,7 +6,8 @@
 //! Never     has words for a protection: the member sends them.
 
 use super::{Finding, Severity};
-use crate::{ClusterFacts, MissingProtection, text::listed};
+use crate::{ClusterFacts, MissingProtection};
+use cairn_common::text::listed;
 use std::collections::BTreeMap;
 
 /// The lack of these is costly, and a setting or a restart ends it. The others cost little, or come with a file system

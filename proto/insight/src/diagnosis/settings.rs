@@ -6,10 +6,8 @@
 //! Never     says which value is right.
 
 use super::{Finding, Severity};
-use crate::{
-    ClusterFacts, MemberFacts,
-    text::{listed, setting_value},
-};
+use crate::{ClusterFacts, MemberFacts};
+use cairn_common::text::{listed, setting_value};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Returns the members that report their settings, and have the newest registry.

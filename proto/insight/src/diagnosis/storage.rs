@@ -6,11 +6,11 @@
 //! Never     looks at a client.
 
 use super::{FENCE_MARK, Finding, Severity};
-use crate::{
-    BackupFacts, ClusterFacts, FullPrefix, MemberFacts,
+use crate::{BackupFacts, ClusterFacts, FullPrefix, MemberFacts};
+use cairn_common::{
+    syntax::format_size,
     text::{ago, counted, grouped, percent, setting_value, shell_word, span},
 };
-use cairn_common::syntax::format_size;
 
 /// A disk is nearly full with less than this share free, unless the store could grow to its quota twice.
 const DISK_FREE_PERCENT_MIN: u64 = 5;

@@ -5,10 +5,8 @@
 //! Never     counts voters: the member that reports the facts does.
 
 use super::{Finding, Severity};
-use crate::{
-    ClusterFacts, MemberFacts, Presence, Standby, TakeoverPhase,
-    text::{counted, listed},
-};
+use crate::{ClusterFacts, MemberFacts, Presence, Standby, TakeoverPhase};
+use cairn_common::text::{counted, listed};
 
 /// The controller may not create a deleted pod again while an earlier one is not ready.
 const STATEFUL_SET_STEP: &str = "If a StatefulSet waits, run `kubectl set image` on each pod that runs etcd.";

@@ -23,8 +23,8 @@ use super::{
     summary, trust,
 };
 use crate::enrollment::replacement::{PROOFS_MAX, ReplacementProof, read_proofs_except, write_proofs};
+use cairn_common::text::{listed, shell_word};
 use cairn_host::security::pki::{MemberAddress, PkiSettings, SETTINGS_FILE, is_ca_key_missing};
-use cairn_insight::text::{listed, shell_word};
 use std::{fs::File, os::unix::process::CommandExt as _};
 
 /// A certificate is renewed with 60 days left, so the warnings at 30 and 14 days mean trouble.

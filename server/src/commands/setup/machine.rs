@@ -247,7 +247,7 @@ impl Machine {
             _ => match client.count_keys(&self.service).await? {
                 Some(0) => Ok(()),
                 Some(count) => {
-                    Err(SetupError::HasData(format!("holds {}", cairn_insight::text::counted(count, "key"))))
+                    Err(SetupError::HasData(format!("holds {}", cairn_common::text::counted(count, "key"))))
                 }
                 None => Err(SetupError::HasData("has users, and may hold keys".into())),
             },

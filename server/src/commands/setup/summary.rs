@@ -14,8 +14,8 @@ use super::{
     service::{MemberService, output},
     source::cairnctl,
 };
+use cairn_common::text::{counted, span};
 use cairn_host::security::pki::{PkiDir, host_and_port};
-use cairn_insight::text::{counted, span};
 use cairn_proto::etcdserverpb as pb;
 use serde_json::{Value, json};
 use std::{io, time::Duration};

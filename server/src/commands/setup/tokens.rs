@@ -6,8 +6,8 @@
 //! Never     asks the cluster: each member has its own tokens.
 
 use super::{error::SetupError, flags::TokenFlags, machine::Machine, summary};
+use cairn_common::text::counted;
 use cairn_host::security::pki::token::{JoinToken, TokenStatus};
-use cairn_insight::text::counted;
 use serde_json::json;
 
 pub(super) fn run(flags: &TokenFlags) -> Result<(), SetupError> {

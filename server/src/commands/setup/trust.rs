@@ -6,10 +6,10 @@
 //! Never     decides what is newer: `cairn_core::registry` does.
 
 use super::{error::SetupError, old_stores::OldStores, stores::StoreIdentity};
+use cairn_common::text::shell_word;
 use cairn_core::registry::{Registry, Revocation, inherit_trust, write_registry};
 use cairn_engine::{Db, Options, format::slot::SLOTS};
 use cairn_host::security::pki::{PkiDir, authority::NEW_MARK_FILE};
-use cairn_insight::text::shell_word;
 use cairn_mvcc::{SCHEMA, Store};
 use std::{error::Error, io, path::Path};
 

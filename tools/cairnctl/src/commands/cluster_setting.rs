@@ -15,10 +15,8 @@ use crate::{
     report::JSON,
     table,
 };
-use cairn_insight::{
-    ClusterFacts, MemberFacts, SettingsRequest,
-    text::{listed, setting_value},
-};
+use cairn_common::text::{listed, setting_value};
+use cairn_insight::{ClusterFacts, MemberFacts, SettingsRequest};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -24,13 +24,13 @@ use cairn_backup::{
     archive::{compare_with_snapshots, point::RestorePoint, reader::BackupReader, rebuild::RebuiltPoint},
     moment::{Moment, local_time, utc_time},
 };
+use cairn_common::text::{counted, grouped};
 use cairn_core::Version;
 use cairn_engine_tool::{
     cli::RestoreArgs,
     tasks::{self, RestoredMember, StoreBuilder},
 };
 use cairn_host::security::pki::{CaFiles, PkiDir};
-use cairn_insight::text::{counted, grouped};
 use std::{
     io::{BufWriter, Write as _},
     path::Path,

@@ -7,9 +7,9 @@
 
 use super::{PageFrame, PageRequest, PageResult, RenderMemory, data_page};
 use askama::Template;
-use cairn_common::syntax::format_size;
+use cairn_common::{syntax::format_size, text::grouped};
 use cairn_core::limits::{LimitList, LimitStatus, ListRequest};
-use cairn_insight::{CertificateList, CertificateListRequest, CertifiedKey, text::grouped};
+use cairn_insight::{CertificateList, CertificateListRequest, CertifiedKey};
 use cairn_member::printable;
 use cairn_proto::{etcdserverpb as pb, policy::Rpc};
 use jiff::Timestamp;

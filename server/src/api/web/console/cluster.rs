@@ -7,11 +7,12 @@
 
 use super::{PageFrame, PageRequest, PageResult, RenderMemory, data_page, plot::Plot, redirect};
 use askama::Template;
-use cairn_common::syntax::format_size;
-use cairn_insight::{
-    ClusterFacts, FactsRequest, Load, LoadRow, MemberFacts, Sample, StoreFacts,
-    diagnosis::Diagnosis,
+use cairn_common::{
+    syntax::format_size,
     text::{self, percent},
+};
+use cairn_insight::{
+    ClusterFacts, FactsRequest, Load, LoadRow, MemberFacts, Sample, StoreFacts, diagnosis::Diagnosis,
 };
 use cairn_proto::policy::Rpc;
 use tonic::{Code, Status};

@@ -9,10 +9,11 @@ use super::{PageFrame, PageRequest, PageResult, RenderMemory, data_page, query::
 use crate::api::web::local_call::internal;
 use askama::Template;
 use bytes::Bytes;
-use cairn_common::syntax::{escape_bytes, format_size};
-use cairn_insight::{
-    KeyChange, RevisionsRequest, RevisionsResponse, UsageNode, UsageRequest, UsageResponse, text::grouped,
+use cairn_common::{
+    syntax::{escape_bytes, format_size},
+    text::grouped,
 };
+use cairn_insight::{KeyChange, RevisionsRequest, RevisionsResponse, UsageNode, UsageRequest, UsageResponse};
 use cairn_proto::{errors, etcdserverpb as pb, mvccpb::KeyValue, policy::Rpc};
 use tonic::Status;
 

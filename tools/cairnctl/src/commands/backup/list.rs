@@ -24,7 +24,7 @@ use cairn_backup::{
     moment::{short_time, utc_time, zone_name},
     storage::BackupStorage,
 };
-use cairn_insight::text::{ago, counted};
+use cairn_common::text::{ago, counted};
 use std::{collections::BTreeMap, ops::RangeInclusive, path::Path};
 
 const FOREIGN_SHOWN_MAX: usize = 3;

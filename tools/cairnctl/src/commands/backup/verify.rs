@@ -33,14 +33,12 @@ use cairn_backup::{
     moment::Moment,
     storage::BackupStorage,
 };
+use cairn_common::text::{counted, listed};
 use cairn_engine_tool::{
     cli::RestoreArgs,
     tasks::{self, StoreBuilder},
 };
-use cairn_insight::{
-    ChangesRequest, ChangesResponse,
-    text::{counted, listed},
-};
+use cairn_insight::{ChangesRequest, ChangesResponse};
 use cairn_proto::{errors, etcdserverpb::HashKvResponse};
 use std::{
     collections::BTreeMap,

@@ -16,8 +16,9 @@ use crate::{
     interrupt::until_signal,
     json::Object,
 };
+use cairn_common::text::listed;
 use cairn_core::registry::{ABORT_UNSUPPORTED, NOTHING_TO_ABORT};
-use cairn_insight::{AuthorityFacts, Presence, RotationStep, text::listed};
+use cairn_insight::{AuthorityFacts, Presence, RotationStep};
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 

@@ -17,10 +17,10 @@ use crate::{
     report::EventReporter,
     table,
 };
+use cairn_common::text::{listed, shell_word};
 use cairn_core::registry::ABORT_UNDER_WAY;
 use cairn_insight::{
     AuthorityFacts, CertifiedKey, ClusterFacts, MemberFacts, Presence, RotateRequest, RotationStep,
-    text::{listed, shell_word},
 };
 use cairn_proto::etcdserverpb::AuthUserListRequest;
 use std::{

@@ -11,12 +11,12 @@ use crate::{
     print,
     text::size,
 };
-use cairn_common::syntax::escape_bytes;
-use cairn_engine_tool::progress::{Progress, ProgressUnit};
-use cairn_insight::{
-    diagnosis::{Diagnosis, Finding, Severity},
+use cairn_common::{
+    syntax::escape_bytes,
     text::{grouped, span},
 };
+use cairn_engine_tool::progress::{Progress, ProgressUnit};
+use cairn_insight::diagnosis::{Diagnosis, Finding, Severity};
 use serde::Serialize;
 use std::{
     io,

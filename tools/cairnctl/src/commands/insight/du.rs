@@ -15,12 +15,12 @@ use crate::{
     print, raw,
     text::size,
 };
-use cairn_common::syntax::escape_bytes;
-use cairn_engine_tool::progress::{Progress, ProgressUnit};
-use cairn_insight::{
-    UsageNode, UsageRequest, UsageResponse,
+use cairn_common::{
+    syntax::escape_bytes,
     text::{grouped, percent},
 };
+use cairn_engine_tool::progress::{Progress, ProgressUnit};
+use cairn_insight::{UsageNode, UsageRequest, UsageResponse};
 use serde_json::{Value, json};
 use tonic::Response;
 

@@ -16,11 +16,8 @@ use crate::{
     print::{self, COLUMNS},
     text::size,
 };
-use cairn_insight::{
-    BackupFacts, ClusterFacts, LoadRow, MemberFacts, Presence,
-    diagnosis::Finding,
-    text::{ago, counted, grouped, percent, rounded, span},
-};
+use cairn_common::text::{ago, counted, grouped, percent, rounded, span};
+use cairn_insight::{BackupFacts, ClusterFacts, LoadRow, MemberFacts, Presence, diagnosis::Finding};
 
 const EVENTS_MAX: usize = 3;
 const FINDINGS_MAX: usize = 3;

@@ -10,11 +10,8 @@ use super::{
     source::ClusterReport,
 };
 use crate::{print::COLUMNS, text::size};
-use cairn_insight::{
-    ClusterFacts, Load, LoadRow,
-    diagnosis::Severity,
-    text::{ago, grouped, rounded, span},
-};
+use cairn_common::text::{ago, grouped, rounded, span};
+use cairn_insight::{ClusterFacts, Load, LoadRow, diagnosis::Severity};
 use ratatui::{
     buffer::Buffer,
     layout::{Constraint, Layout, Rect},

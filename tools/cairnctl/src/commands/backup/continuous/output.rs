@@ -13,8 +13,7 @@ use crate::{
     text::{size, timestamp},
 };
 use cairn_backup::writer::{BackupEvent, BackupProgress, Trouble};
-use cairn_common::syntax::MetricsText;
-use cairn_insight::text::counted;
+use cairn_common::{syntax::MetricsText, text::counted};
 use std::time::Duration;
 use tokio::{sync::watch, time::sleep};
 

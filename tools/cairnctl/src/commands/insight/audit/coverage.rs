@@ -6,10 +6,8 @@
 //! Never     finds a gap within one log: `cairn-insight` does.
 
 use super::{local_second, local_time};
-use cairn_insight::{
-    AuditCoverage, AuditResult, AuditedMember,
-    text::{counted, span},
-};
+use cairn_common::text::{counted, span};
+use cairn_insight::{AuditCoverage, AuditResult, AuditedMember};
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
 /// A member's times mislead if its clock differs from this machine's by more than this.

@@ -13,12 +13,11 @@ use crate::{
     moment, print, raw,
 };
 use cairn_backup::moment::Moment;
-use cairn_common::syntax::escape_bytes;
+use cairn_common::{syntax::escape_bytes, text::counted};
 use cairn_engine_tool::progress::{Progress, ProgressUnit};
 use cairn_insight::{
     AuditQuery, AuditResult,
     audit::{AuditFileError, AuditLine, AuditOperation, AuditSearch, LIMIT_MAX},
-    text::counted,
 };
 use cairn_proto::keys::end_of_prefix;
 use coverage::{SearchCoverage, next_second};
