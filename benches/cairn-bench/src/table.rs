@@ -7,8 +7,8 @@
 use std::fmt;
 use std::time::Duration;
 
-use cairn_cli::numbers::grouped;
 use cairn_cli::table::{self, Align, WidthUnit};
+use cairn_common::text::grouped;
 use serde::{Serialize, Serializer};
 use serde_json::json;
 

@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Human-readable formatting of numbers, so that the terminal and the console show them alike.
-//!
-//! Owns      the units and the rounding.
-//! Never     lays out a table.
+//! Formats numbers, times and shell words for people, so that all tools and the console show them alike.
 
 /// Returns a number with commas between its thousands.
 pub fn grouped(number: u64) -> String {
@@ -20,6 +17,22 @@ pub fn rounded(number: f64) -> String {
 /// Returns a count with its noun, such as `1 key` or `2,000 keys`.
 pub fn counted(count: u64, noun: &str) -> String {
     format!("{} {noun}{}", grouped(count), if count == 1 { "" } else { "s" })
+}
+
+/// Returns a size in binary units: `0 B`, `1023 B`, `1.0 KiB`, `2.5 GiB`.
+pub fn size(bytes: u64) -> String {
+    const UNITS: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
+    if bytes < 1024 {
+        return format!("{bytes} B");
+    }
+    let mut value = bytes as f64 / 1024.0;
+    let mut unit = 0;
+    // `1024.0 KiB` would be odd, so a value that rounds up to it is printed in the next unit.
+    while value >= 1023.95 && unit + 1 < UNITS.len() {
+        value /= 1024.0;
+        unit += 1;
+    }
+    format!("{value:.1} {}", UNITS[unit])
 }
 
 /// Returns a time in its largest unit, such as `250 ms`, `40 s` or `60 min`.
@@ -87,6 +100,30 @@ pub fn listed(names: &[&str]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn thousands_have_commas() {
+        assert_eq!([0, 999, 1000, 1_002_030].map(grouped), ["0", "999", "1,000", "1,002,030"]);
+    }
+
+    #[test]
+    fn only_one_is_singular() {
+        assert_eq!([0, 1, 2000].map(|count| counted(count, "key")), ["0 keys", "1 key", "2,000 keys"]);
+    }
+
+    #[test]
+    fn a_size_has_the_largest_unit_that_it_fills() {
+        let sizes = [0, 1023, 1024, 1536, (1 << 20) - 1, 5 << 30, u64::MAX].map(size);
+        assert_eq!(sizes, ["0 B", "1023 B", "1.0 KiB", "1.5 KiB", "1.0 MiB", "5.0 GiB", "16.0 EiB"]);
+    }
+
+    #[test]
+    fn a_word_is_quoted_unless_a_shell_leaves_it_alone() {
+        assert_eq!(
+            ["--a=/b,c", "", "a b", "it's"].map(shell_word),
+            ["--a=/b,c", "''", "'a b'", r"'it'\''s'"]
+        );
+    }
 
     #[test]
     fn figures_are_rounded_for_people() {

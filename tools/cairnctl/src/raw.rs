@@ -39,7 +39,7 @@ pub(crate) fn bytes(text: &str) -> Vec<u8> {
 /// Returns an argument as bash and zsh read it again, without a character that a terminal obeys.
 pub(crate) fn shell_word(argument: &str) -> String {
     if !argument.contains(|c| cairn_common::syntax::is_hidden(c) || u32::from(c) >= BYTE_ZERO) {
-        return cairn_engine_tool::tasks::shell_word(argument);
+        return cairn_common::text::shell_word(argument);
     }
     format!("$'{}'", bytes(argument).escape_ascii())
 }

@@ -4,7 +4,6 @@
 //! Owns      the handling of SIGINT and SIGTERM, the layout of tables, and the spelling of large numbers.
 //! Never     knows a command, a store or a cluster.
 
-pub mod numbers;
 #[cfg(feature = "signals")]
 pub mod signals;
 pub mod table;

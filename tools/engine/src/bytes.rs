@@ -1,17 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
-//! How bytes and sizes are printed, and how keys are typed.
+//! How bytes are printed, and how keys are typed.
 //!
-//! Owns      the escapes of keys in tables, the two forms of bytes in JSON, and sizes for people.
+//! Owns      the escapes of keys in tables, and the two forms of bytes in JSON.
 //! Holds     1. any bytes print as one line of printable text, and no two keys print alike;
 //!           2. with `--escaped`, a printed key can be typed in again.
 //! Never     guesses an encoding: bytes are UTF-8 or they are not.
 
-pub use cairn_cli::numbers::{counted, grouped};
-pub use cairn_common::syntax::is_hidden;
-
 use std::fmt::Write as _;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD as STANDARD};
+use cairn_common::syntax::is_hidden;
 use serde::ser::{SerializeMap, Serializer};
 
 /// Returns printable text. A backslash becomes `\\`. A byte that is not printable text becomes `\xNN`, and so does a
@@ -97,22 +95,6 @@ pub(crate) fn as_text<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::O
     map.end()
 }
 
-/// Prints a size for people: `0 B`, `1023 B`, `1.0 KiB`, `2.5 GiB`.
-pub fn size(bytes: u64) -> String {
-    const UNITS: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
-    if bytes < 1024 {
-        return format!("{bytes} B");
-    }
-    let mut value = bytes as f64 / 1024.0;
-    let mut unit = 0;
-    // `1024.0 KiB` would be odd, so a value that rounds up to it is printed in the next unit.
-    while value >= 1023.95 && unit + 1 < UNITS.len() {
-        value /= 1024.0;
-        unit += 1;
-    }
-    format!("{value:.1} {}", UNITS[unit])
-}
-
 /// Prints a share in percent, or `-` if the whole is zero.
 pub fn percent(part: u64, whole: u64) -> String {
     if whole == 0 { "-".into() } else { format!("{:.1} %", part as f64 * 100.0 / whole as f64) }
@@ -160,11 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_and_numbers_are_for_people() {
-        let sizes = [0, 1023, 1024, 1536, (1 << 20) - 1, 5 << 30, u64::MAX].map(size);
-        assert_eq!(sizes, ["0 B", "1023 B", "1.0 KiB", "1.5 KiB", "1.0 MiB", "5.0 GiB", "16.0 EiB"]);
-        assert_eq!([0, 999, 1000, 1_234_567].map(grouped), ["0", "999", "1,000", "1,234,567"]);
+    fn a_share_of_nothing_is_a_dash() {
         assert_eq!((percent(1, 3), percent(0, 0)), ("33.3 %".into(), "-".into()));
-        assert_eq!((counted(1, "page"), counted(2000, "page")), ("1 page".into(), "2,000 pages".into()));
     }
 }

@@ -12,10 +12,10 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use cairn_cli::signals::{self, StopSignal};
+use cairn_common::text::shell_word;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::outcome::{Failure, Outcome};
-use crate::shell;
 
 /// What the command has made so far.
 #[derive(Debug)]
@@ -91,7 +91,7 @@ fn exit_on(signal: StopSignal) {
 
 impl OutputStage {
     fn describe(&self, retry: &str) -> String {
-        let quoted = |path: &Path| shell::quote(&path.to_string_lossy());
+        let quoted = |path: &Path| shell_word(&path.to_string_lossy());
         let start = |dir: &Path| format!("run `cairn --data-dir {}` with its flags", quoted(dir));
         let complete = |file: &Path| format!("the file is complete: run `ls -l {}` to see it", quoted(file));
         match self {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressState, ProgressStyle};
 
-use crate::bytes::size;
+use cairn_common::text::size;
 
 const QUIET: Duration = Duration::from_secs(1);
 const REDRAWS_PER_SECOND: u8 = 10;
@@ -30,7 +30,7 @@ impl ProgressUnit {
     fn show(self, n: u64) -> String {
         match self {
             ProgressUnit::Bytes => size(n),
-            ProgressUnit::Things(noun) => format!("{} {noun}", crate::bytes::grouped(n)),
+            ProgressUnit::Things(noun) => format!("{} {noun}", cairn_common::text::grouped(n)),
         }
     }
 }

@@ -5,18 +5,10 @@
 //! Holds     that command line has no credentials, because a member may log it.
 //! Never     runs a command.
 
+use cairn_common::text::shell_word;
+
 /// The flags of `cairnctl` whose values may be secret. Commands on files do not need them.
 const SECRET_FLAGS: [&str; 3] = ["--user", "--password", "--auth-jwt-token"];
-
-/// Quotes a word if a shell would change it.
-pub(crate) fn quote(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "%+,-./:=@_".contains(c);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    }
-}
 
 /// Returns a command line that repeats this process.
 pub(crate) fn own_command() -> String {
@@ -26,11 +18,11 @@ pub(crate) fn own_command() -> String {
         if SECRET_FLAGS.contains(&word.as_str()) {
             words.next();
         } else if word.split_once('=').is_none_or(|(flag, _)| !SECRET_FLAGS.contains(&flag)) {
-            words_left.push(quote(&word));
+            words_left.push(shell_word(&word));
         }
     }
     match std::env::current_dir() {
-        Ok(dir) => format!("cd {} && {}", quote(&dir.to_string_lossy()), words_left.join(" ")),
+        Ok(dir) => format!("cd {} && {}", shell_word(&dir.to_string_lossy()), words_left.join(" ")),
         // A process without a working directory can only have used absolute paths.
         Err(_) => words_left.join(" "),
     }

@@ -199,11 +199,6 @@ impl StoreBuilder {
     }
 }
 
-/// Quotes a word of a command line if a shell would change it.
-pub fn shell_word(word: &str) -> String {
-    crate::shell::quote(word)
-}
-
 fn task_error(failure: Failure) -> TaskError {
     TaskError { failure, files: None }
 }

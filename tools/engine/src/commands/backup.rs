@@ -21,7 +21,6 @@ use serde::Serialize;
 use super::follow::log_behind;
 use super::private_copy::PrivateCopy;
 use super::{CheckpointReport, PAGE, check};
-use crate::bytes::{grouped, size};
 use crate::cli;
 use crate::interrupt::{self, OutputStage};
 use crate::member_paths::MemberPaths;
@@ -30,6 +29,7 @@ use crate::outcome::{Failure, Outcome, Soundness};
 use crate::output::{FactList, Output};
 use crate::partial::PartialFile;
 use crate::progress::{Progress, ProgressUnit};
+use cairn_common::text::{grouped, size};
 
 /// Without space for a private copy, the command gives up after this many attempts.
 const COPIES_MAX: u32 = 5;

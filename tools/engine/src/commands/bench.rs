@@ -22,11 +22,11 @@ use cairn_mvcc::{InspectedStore, KeyRange, OpError, PutOp, RangeEnd, RangeOp, SC
 use serde::Serialize;
 
 use super::vfs;
-use crate::bytes::{grouped, size};
 use crate::cli;
 use crate::outcome::{Failure, Outcome, Soundness};
 use crate::output::{Column, Output, StreamingTable, left, right};
 use crate::progress::{Progress, ProgressUnit};
+use cairn_common::text::{grouped, size};
 
 /// The scratch directory.
 const SCRATCH: &str = "engine-bench";

@@ -16,13 +16,14 @@ use super::PAGE;
 use super::damage::{self, DamageReport};
 use super::follow::MemberContents;
 use super::log::{self, LogReport};
-use crate::bytes::{counted, grouped, percent, size};
+use crate::bytes::percent;
 use crate::cli;
 use crate::member_paths::MemberPaths;
 use crate::outcome::{Failure, Outcome, Soundness};
 use crate::output::{Column, FactList, Output, StreamingTable, TextStyle, left, right};
 use crate::progress::{Progress, ProgressUnit};
 use crate::store_kind::StoreKind;
+use cairn_common::text::{counted, grouped, size};
 
 #[derive(Serialize)]
 pub(crate) struct CheckReport {

@@ -16,7 +16,7 @@ use serde::Serialize;
 use super::follow::log_behind;
 use super::peers::refuse_incomplete_copy;
 use super::{CheckpointReport, PAGE, next_step, vfs};
-use crate::bytes::{grouped, percent, size};
+use crate::bytes::percent;
 use crate::command_line::DefragArgs;
 use crate::copy::StoppedMemberLock;
 use crate::member_paths::MemberPaths;
@@ -25,6 +25,7 @@ use crate::output::{FactList, Output};
 use crate::progress::{Progress, ProgressUnit};
 use crate::store_kind::StoreKind;
 use crate::target::{self, NewDataDir};
+use cairn_common::text::{grouped, size};
 
 /// A transaction ends once it has this many bytes, so it exceeds them by at most one entry.
 const TXN_BYTES: usize = 4 << 20;

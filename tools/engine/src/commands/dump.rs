@@ -16,11 +16,12 @@ use serde::{Serialize, Serializer};
 use super::follow::{MemberContents, StepError, readable};
 use super::pair::{ChangeJson, PairJson, after, format_lease, format_value, range, typed};
 use super::revisions::RevisionContents;
-use crate::bytes::{escaped, grouped, put, size};
+use crate::bytes::{escaped, put};
 use crate::cli;
 use crate::outcome::{Outcome, Soundness};
 use crate::output::{Column, Output, StreamingTable, left, right};
 use crate::progress::{Progress, ProgressUnit};
+use cairn_common::text::{grouped, size};
 
 const KEY_COLUMNS: &[Column] =
     &[right("MODIFIED"), right("CREATED"), right("VERSION"), left("LEASE"), right("BYTES"), left("KEY")];

@@ -21,12 +21,12 @@ use serde::{Deserialize, Serialize};
 use super::follow::{MemberContents, StepError, readable};
 use super::pair::ChangeJson;
 use super::users::{AuthJson, AuthSummary};
-use crate::bytes::{grouped, size};
 use crate::cli;
 use crate::outcome::{Failure, Outcome, Soundness};
 use crate::output::{FactList, Output};
 use crate::partial::PartialFile;
 use crate::progress::{Progress, ProgressUnit};
+use cairn_common::text::{grouped, size};
 
 /// The version of the format that this build writes and reads.
 pub(crate) const FORMAT: u32 = 1;

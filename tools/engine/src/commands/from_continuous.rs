@@ -18,10 +18,10 @@ use serde::Serialize;
 
 use super::founding::{ClusterPlan, NewCluster};
 use super::rebuild::NewStore;
-use crate::bytes::grouped;
 use crate::outcome::{Failure, Outcome, Soundness};
 use crate::output::{FactList, Output};
 use crate::{cli, target};
+use cairn_common::text::grouped;
 
 const MORE_FLAGS: &str = "`cairnctl restore` does the same, and takes --to, --line and --identity-file";
 

@@ -19,12 +19,12 @@ use cairn_mvcc::SCHEMA;
 use serde::Serialize;
 
 use super::founding::{ClusterPlan, NewCluster, found_on_loaded};
-use crate::bytes::{grouped, size};
 use crate::cli;
 use crate::outcome::{Failure, Outcome, Soundness};
 use crate::output::{FactList, Output};
 use crate::progress::{Progress, ProgressUnit};
 use crate::target::{self, NewDataDir};
+use cairn_common::text::{grouped, size};
 
 /// etcd's default cost of a password hash.
 const BCRYPT_COST: u32 = 10;

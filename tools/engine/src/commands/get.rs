@@ -12,10 +12,11 @@ use cairn_mvcc::{InspectedStore, KvRef};
 use super::follow::{MemberContents, StepError, readable};
 use super::pair::{ChangeJson, PairJson, format_lease, format_value, typed};
 use super::revisions::RevisionContents;
-use crate::bytes::{escaped, size};
+use crate::bytes::escaped;
 use crate::cli;
 use crate::outcome::{Failure, Outcome, Soundness};
 use crate::output::{Column, FactList, Output, StreamingTable, left, right};
+use cairn_common::text::size;
 
 const COLUMNS: &[Column] =
     &[right("REVISION"), left("CHANGE"), right("VERSION"), left("LEASE"), right("BYTES"), left("VALUE")];

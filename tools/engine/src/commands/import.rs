@@ -29,12 +29,13 @@ use serde_json::{Map, Value};
 use super::export::{EndLine, ExportHeader, ExportTotals, FORMAT, LeaseLine};
 use super::users::{AuthJson, AuthSummary};
 use super::{CheckpointReport, vfs};
-use crate::bytes::{counted, grouped, unbase64};
+use crate::bytes::unbase64;
 use crate::cli;
 use crate::outcome::{Failure, Outcome, Soundness};
 use crate::output::{FactList, Output};
 use crate::progress::{Progress, ProgressUnit};
 use crate::target::{self, NewDataDir};
+use cairn_common::text::{counted, grouped};
 
 /// A transaction ends once it has this many bytes of keys and values, so it exceeds them by at most one change.
 const TXN_BYTES: usize = 4 << 20;

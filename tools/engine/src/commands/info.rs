@@ -18,12 +18,13 @@ use super::follow::MemberContents;
 use super::log::{self, LogReport};
 use super::revisions::RevisionContents;
 use super::{PAGE, kind};
-use crate::bytes::{grouped, percent, size};
+use crate::bytes::percent;
 use crate::cli;
 use crate::member_paths::MemberPaths;
 use crate::outcome::{Outcome, Soundness};
 use crate::output::{Column, FactList, Output, StreamingTable, left, right};
 use crate::store_kind::StoreKind;
+use cairn_common::text::{grouped, size};
 
 #[derive(Serialize)]
 struct InfoReport {

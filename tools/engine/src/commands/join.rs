@@ -21,11 +21,12 @@ use prost::Message as _;
 use tempfile::TempDir;
 
 use super::{PAGE, vfs};
-use crate::bytes::{counted, escaped};
+use crate::bytes::escaped;
 use crate::member_paths::{MemberPaths, STORE_FILE};
 use crate::outcome::{Failure, Outcome};
 use crate::progress::{Progress, ProgressUnit};
 use crate::target;
+use cairn_common::text::counted;
 
 /// An intact checkpoint, and what each member's WAL has after it.
 pub(super) struct JoinedMembers {

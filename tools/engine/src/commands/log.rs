@@ -17,9 +17,9 @@ use serde::Serialize;
 
 use super::damage::DamageReport;
 use super::vfs;
-use crate::bytes::{grouped, size};
 use crate::member_paths::MemberPaths;
 use crate::output::FactList;
+use cairn_common::text::{grouped, size};
 
 /// The stats of a WAL.
 #[derive(Serialize, Debug)]

@@ -14,11 +14,12 @@ use cairn_mvcc::SCHEMA;
 use serde::Serialize;
 
 use super::{PAGE, damage, pages, picture};
-use crate::bytes::{grouped, percent, size};
+use crate::bytes::percent;
 use crate::cli;
 use crate::member_paths::MemberPaths;
 use crate::outcome::{Failure, Outcome, Soundness};
 use crate::output::{Column, Output, StreamingTable, TextStyle, left, right};
+use cairn_common::text::{grouped, size};
 
 /// The state of a run of pages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -19,11 +19,12 @@ use serde::Serialize;
 
 use super::PAGE;
 use super::damage::TreeKey;
-use crate::bytes::{counted, percent};
+use crate::bytes::percent;
 use crate::cli;
 use crate::member_paths::MemberPaths;
 use crate::outcome::{Failure, Outcome, Soundness};
 use crate::output::{Column, FactList, Output, StreamingTable, TextStyle, left, right};
+use cairn_common::text::counted;
 
 const LEAF_COLUMNS: &[Column] = &[right("ENTRY"), right("BYTES"), left("VALUE"), left("KEY")];
 const BRANCH_COLUMNS: &[Column] =

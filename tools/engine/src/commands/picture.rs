@@ -11,7 +11,8 @@ use cairn_mvcc::SCHEMA;
 
 use super::PAGE;
 use super::map::{FileMap, PageState};
-use crate::bytes::{percent, size};
+use crate::bytes::percent;
+use cairn_common::text::size;
 
 /// A picture on a terminal has at most this many lines.
 pub(crate) const TERMINAL_LINES: u64 = 32;

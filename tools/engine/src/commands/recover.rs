@@ -13,6 +13,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use cairn_common::text::shell_word;
 use cairn_core::Command;
 use cairn_core::auth::{Auth, ROOT};
 use cairn_core::founders::name_of;
@@ -34,13 +35,13 @@ use super::root_password::{PasswordReset, is_root_administrator};
 use super::start_flags::start_flags;
 use super::suspension::{SuspendedUser, Suspension};
 use super::{join, vfs};
+use crate::cli;
 use crate::copy::StoppedMemberLock;
 use crate::member_paths::MemberPaths;
 use crate::outcome::{Failure, Outcome, Soundness};
 use crate::output::{Column, FactList, Output, StreamingTable, left, right};
 use crate::progress::{Progress, ProgressUnit};
 use crate::target::{self, NewDataDir};
-use crate::{cli, shell};
 
 /// More revisions than a cluster uses between a loss and its recovery.
 const BUMP_FLAGS: &str = "--bump-revision 1000000000 --mark-compacted";
@@ -546,7 +547,7 @@ impl RecoveryReport {
         output.line("")?;
         output.line("Make all new members from the same directories and with the same flags.")?;
         output.line("Check the client URLs below, and add the old member's other flags, such as TLS:")?;
-        let flags: Vec<String> = self.start_flags.iter().map(|flag| shell::quote(flag)).collect();
+        let flags: Vec<String> = self.start_flags.iter().map(|flag| shell_word(flag)).collect();
         output.line(&format!("  cairn {}", flags.join(" \\\n    ")))?;
         output.line("")?;
         output.line(&format!("recovered to {}: start the member on it", args.dir.display()))

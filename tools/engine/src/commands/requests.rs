@@ -16,9 +16,12 @@ use cairn_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest, requ
 use serde::ser::{Serialize, SerializeMap as _, Serializer};
 
 use super::founding::REQUEST;
-use crate::bytes::{counted, escaped, put};
-use crate::outcome::{Failure, Outcome};
-use crate::output::{Column, left, right};
+use crate::{
+    bytes::{escaped, put},
+    outcome::{Failure, Outcome},
+    output::{Column, left, right},
+};
+use cairn_common::text::counted;
 
 pub(super) const COLUMNS: &[Column] =
     &[right("INDEX"), right("TERM"), left("USER"), left("REQUEST"), left("DETAILS")];

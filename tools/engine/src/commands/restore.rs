@@ -25,13 +25,13 @@ use serde::Serialize;
 use super::backup::{BackupReport, CopyReporter};
 use super::founding::{ClusterPlan, NewCluster, REQUEST, check_bump, found};
 use super::{CheckpointReport, from_continuous, from_etcd, next_step, vfs};
-use crate::bytes::grouped;
 use crate::cli;
 use crate::member_paths::{MemberPaths, format_of};
 use crate::outcome::{Failure, Outcome, Soundness};
 use crate::output::{FactList, Output};
 use crate::store_kind::StoreKind;
 use crate::target::{self, NewDataDir};
+use cairn_common::text::grouped;
 
 #[derive(Serialize)]
 struct RestoreReport {

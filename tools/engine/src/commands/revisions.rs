@@ -13,12 +13,13 @@ use serde::{Serialize, Serializer};
 
 use super::follow::log_behind;
 use super::pair::format_value;
-use crate::bytes::{escaped, grouped, put, size};
+use crate::bytes::{escaped, put};
 use crate::cli;
 use crate::member_paths::MemberPaths;
 use crate::outcome::{Failure, Outcome, Soundness};
 use crate::output::{Column, FactList, Output, StreamingTable, left, right};
 use crate::store_kind::StoreKind;
+use cairn_common::text::{grouped, size};
 
 const COLUMNS: &[Column] = &[right("REVISION"), right("BYTES"), left("VALUE")];
 

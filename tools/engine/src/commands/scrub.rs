@@ -17,12 +17,12 @@ use serde::Serialize;
 
 use super::damage::{self, DamageReport};
 use super::{PAGE, vfs};
-use crate::bytes::{counted, grouped, size};
 use crate::cli;
 use crate::member_paths::{MemberPaths, STORE_FILE};
 use crate::outcome::{Outcome, Soundness};
 use crate::output::{FactList, Output, TextStyle};
 use crate::progress::{Progress, ProgressUnit};
+use cairn_common::text::{counted, grouped, size};
 
 /// Pages of a step.
 const STEP_PAGES: u64 = 256;

@@ -19,11 +19,12 @@ use super::damage::{self, DamageReport};
 use super::dump::{each_change, each_key};
 use super::follow::MemberContents;
 use super::pair::typed;
-use crate::bytes::{escaped, grouped, percent, put, size};
+use crate::bytes::{escaped, percent, put};
 use crate::cli;
 use crate::outcome::{Outcome, Soundness};
 use crate::output::{Column, Output, StreamingTable, left, right};
 use crate::progress::{Progress, ProgressUnit};
+use cairn_common::text::{grouped, size};
 
 /// At most this many prefixes have sums of their own.
 const PREFIXES_MAX: usize = 1 << 16;

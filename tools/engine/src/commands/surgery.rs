@@ -24,7 +24,6 @@ use super::{
     CheckpointReport, PAGE, check, embedded_kind_of, log, members_of, refuse_one_of_several, skipped_index,
     vfs,
 };
-use crate::bytes::{counted, grouped, size};
 use crate::cli;
 use crate::copy::{self, StoppedMemberLock};
 use crate::member_paths::{MemberPaths, STORE_FILE};
@@ -32,6 +31,7 @@ use crate::outcome::{Failure, Outcome, Soundness};
 use crate::output::{FactList, Output, TextStyle};
 use crate::store_kind::StoreKind;
 use crate::target::NewDataDir;
+use cairn_common::text::{counted, grouped, size};
 
 #[derive(Serialize)]
 struct SurgeryReport {

@@ -12,7 +12,8 @@ use cairn_core::auth::{Auth, ROOT, records};
 use cairn_proto::authpb;
 use serde::{Deserialize, Serialize};
 
-use crate::bytes::{base64, counted, unbase64};
+use crate::bytes::{base64, unbase64};
+use cairn_common::text::counted;
 
 /// The field `auth` in the head of an export.
 #[derive(Serialize, Deserialize, Debug)]

@@ -19,8 +19,7 @@ use crate::{
     report::{EventReporter, JSON},
 };
 use apply::UndoWriter;
-use cairn_common::text::counted;
-use cairn_engine_tool::tasks::shell_word;
+use cairn_common::text::{counted, shell_word};
 use plan::{UndoPlan, UndoStep};
 
 const FLAGS: &[FlagSpec] = &[

@@ -4,6 +4,7 @@
 //! Owns      the fields of that report, its text, and the exit code.
 //! Never     leaves out a lost key.
 
+use cairn_common::text::shell_word;
 use cairn_engine::inspect::{HiddenKeys, Store};
 use cairn_mvcc::{KeyLoss, StoreLoss};
 use serde::ser::SerializeMap as _;
@@ -11,7 +12,8 @@ use serde::{Serialize, Serializer};
 
 use super::lockout::{LOGIN_FILE, Lockout};
 use super::{LOST_LEASE_TTL_S, REPORT_FILE};
-use crate::bytes::{escaped, grouped, put};
+use crate::bytes::{escaped, put};
+use crate::cli;
 use crate::commands::damage::{KeyRange, TreeKey};
 use crate::commands::founding::NewCluster;
 use crate::commands::join::records_of;
@@ -20,7 +22,7 @@ use crate::commands::surgery::LostEntries;
 use crate::commands::{CheckpointReport, next_step};
 use crate::outcome::{Outcome, Soundness};
 use crate::output::{Column, FactList, Output, StreamingTable, left, right};
-use crate::{cli, shell};
+use cairn_common::text::grouped;
 
 const COLUMNS: &[Column] = &[left("STATE"), right("LOST REVISION"), right("KEPT REVISION"), left("KEY")];
 
@@ -144,11 +146,11 @@ impl SalvageReport {
         if self.lockout.is_some() {
             output.line("A lost record may have restricted access. So authentication is on, and no")?;
             output.line("earlier user has a role. Grant roles again, or turn it off, with:")?;
-            let file = shell::quote(&format!("{}/member/{LOGIN_FILE}", self.to));
+            let file = shell_word(&format!("{}/member/{LOGIN_FILE}", self.to));
             output.line(&format!("  cairnctl --user \"$(cat {file})\" ...\n"))?;
         }
         if self.new_cluster.is_some() {
-            let flags = Vec::from_iter(self.start_flags.iter().map(|flag| shell::quote(flag)));
+            let flags = Vec::from_iter(self.start_flags.iter().map(|flag| shell_word(flag)));
             output.line("Check the URLs below, and add the old member's other flags, such as TLS:")?;
             output.line(&format!("  cairn {}\n", flags.join(" \\\n    ")))?;
         }
