@@ -22,11 +22,11 @@ use crate::error::{BenchError, CallError, ErrorContext as _, Result};
 use crate::measurement::{FailureCounts, Measurement, ResourceUsage};
 use crate::pacer::Pacer;
 use crate::process::{self, MachineTimes};
-use crate::progress::ProgressLine;
 use crate::request::{Operation, RequestTemplate, encode_frame};
 use crate::response::{self, KvSummary};
 use crate::server::Server;
 use crate::table::format_whole;
+use cairn_cli::progress::ProgressLine;
 
 /// The usual number of connections: three for 64 clients, and no more than this.
 const CONNECTIONS_MAX: usize = 16;

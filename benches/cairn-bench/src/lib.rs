@@ -25,7 +25,6 @@ mod measurement;
 mod pacer;
 mod presets;
 mod process;
-mod progress;
 mod request;
 mod response;
 mod running;

@@ -21,7 +21,6 @@ mod layout;
 pub mod load;
 pub mod moment;
 pub mod mutants;
-pub mod progress;
 pub mod storage;
 pub mod writer;
 

@@ -14,11 +14,9 @@ use crate::{
     connect::{Client, LONG_CALL_TIMEOUT},
     failure::{Failure, FailureCode, Outcome},
 };
+use cairn_cli::progress::{Progress, ProgressUnit};
 use cairn_core::Version;
-use cairn_engine_tool::{
-    progress::{Progress, ProgressUnit},
-    tasks::{SnapshotError, SnapshotFile},
-};
+use cairn_engine_tool::tasks::{SnapshotError, SnapshotFile};
 use cairn_etcd::{self, EtcdDatabase, bbolt::Database};
 use cairn_mvcc::KvRef;
 use cairn_proto::etcdserverpb as pb;

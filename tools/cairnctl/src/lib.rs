@@ -34,7 +34,6 @@ use std::{io::IsTerminal as _, process::ExitCode};
 /// Runs the command of the process's arguments.
 pub fn main() -> ExitCode {
     let arguments = raw::arguments();
-    cairn_engine_tool::progress::show_backup_progress();
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {

@@ -13,7 +13,7 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt as _};
 use std::path::Path;
 
 use crate::outcome::{Failure, Outcome};
-use crate::progress::{Progress, ProgressUnit};
+use cairn_cli::progress::{Progress, ProgressUnit};
 
 /// A running member holds locks on these files.
 const LOCKS: [&str; 2] = ["CAIRN", "LOCK"];

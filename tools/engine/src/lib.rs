@@ -19,7 +19,6 @@ mod outcome;
 mod output;
 mod owner;
 mod partial;
-pub mod progress;
 mod shell;
 mod spool;
 mod store_kind;
@@ -43,7 +42,6 @@ pub fn run(words: impl IntoIterator<Item = OsString>) -> ExitCode {
         Ok(cli) => cli,
         Err(error) => return print_usage_error(&error),
     };
-    progress::show_backup_progress();
     let mut output = Output::new(cli.json);
     let makes_files = makes_files(&cli.command);
     let ready = if makes_files { interrupt::handle_signals() } else { Ok(()) };

@@ -14,9 +14,9 @@ use super::model::{KeyId, KubeResource};
 use super::storage_client::{KeyListing, StorageClient};
 use crate::driver::run_all;
 use crate::error::Result;
-use crate::progress::ProgressLine;
 use crate::request::{Operation, scatter};
 use crate::table::format_whole;
+use cairn_cli::progress::ProgressLine;
 
 // By default a server accepts 128 operations and 1.5 MiB in a transaction.
 const BATCH_PUTS_MAX: u64 = 100;

@@ -29,8 +29,8 @@ use crate::client::Endpoint;
 use crate::cluster::probe_status;
 use crate::driver::{LoadTarget, run_all};
 use crate::error::Result;
-use crate::progress::ProgressLine;
 use crate::request::scatter;
+use cairn_cli::progress::ProgressLine;
 
 const API_SERVERS: usize = 3;
 /// How long the watchers may take to start, and for their last events.

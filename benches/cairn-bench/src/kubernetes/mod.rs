@@ -35,9 +35,9 @@ use crate::credentials::TlsMode;
 use crate::driver::LoadTarget;
 use crate::error::{BenchError, ErrorContext as _, Result};
 use crate::process;
-use crate::progress::ProgressLine;
 use crate::server::QUOTA_FLAG;
 pub(crate) use args::{KubernetesArgs, OBJECTS_MAX};
+use cairn_cli::progress::ProgressLine;
 use fill::StoreFiller;
 use load::{KubeCluster, LoadOptions};
 use model::{KubeResource, LoadModel};
@@ -115,7 +115,7 @@ async fn start_or_find_members(args: &KubernetesArgs) -> Result<(Option<Cluster>
 
 async fn fill_store(args: &KubernetesArgs, endpoints: &[Endpoint]) -> Result<(KubeCluster, FillReport)> {
     let begin = Instant::now();
-    let progress = &ProgressLine::new();
+    let progress = &ProgressLine::default();
     progress.stage("fill: ");
     let model = LoadModel::cluster(args.nodes).with_samples(args.samples);
     let cluster = KubeCluster::prepare(endpoints, model, progress).await?;

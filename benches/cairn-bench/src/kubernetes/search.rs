@@ -18,8 +18,8 @@ use super::report::{GeneratorReport, ServerReport};
 use super::samples::Samples;
 use crate::driver::LoadTarget;
 use crate::error::Result;
-use crate::progress::ProgressLine;
 use crate::table::{as_millis, format_short};
+use cairn_cli::progress::ProgressLine;
 
 const WINDOWS_MAX: usize = 2;
 /// The search ends when its bounds differ by this part of the lower one.
@@ -86,7 +86,7 @@ pub(super) async fn search(
     let mut steps: Vec<SearchStep> = Vec::new();
     while let Some(nodes) = next {
         let model = LoadModel::cluster(nodes).with_samples(samples);
-        let progress = ProgressLine::new();
+        let progress = ProgressLine::default();
         let slow_max = (model.per_second() * target.length.as_secs_f64() / 100.0) as u64;
         let cluster = KubeCluster::prepare(&target.endpoints, model, &progress).await?;
         progress.clear();

@@ -8,8 +8,8 @@ use super::*;
 use crate::client::Endpoint;
 use crate::driver::LoadMode;
 use crate::measurement::FailureCounts;
-use crate::progress::ProgressLine;
 use crate::request::encode_frame;
+use cairn_cli::progress::ProgressLine;
 use cairn_proto::etcdserverpb::{PutResponse, ResponseHeader};
 use tokio::net::TcpListener;
 
@@ -39,7 +39,7 @@ async fn serve(behavior: MockBehavior, connections: usize) -> LoadTarget {
         pids: vec![std::process::id()],
         warmup: Duration::ZERO,
         connections: Some(connections),
-        mode: LoadMode::Supervised(ProgressLine::new()),
+        mode: LoadMode::Supervised(ProgressLine::default()),
         ..LoadTarget::new([], Duration::from_millis(500))
     }
 }

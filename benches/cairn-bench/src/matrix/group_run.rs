@@ -19,9 +19,9 @@ use crate::error::{BenchError, Result};
 use crate::load::{MEMORY_INTERVAL, with_peak_memory};
 use crate::measurement::{Metric, MetricRounds, Metrics};
 use crate::process;
-use crate::progress::ProgressLine;
 use crate::server::{QUOTA_FLAG, Server, ServerLauncher, ServerSpec};
 use crate::table::as_mib;
+use cairn_cli::progress::ProgressLine;
 
 /// A server has stalled if a workload or a load takes this much more than two windows.
 const WORKLOAD_TIMEOUT: Duration = Duration::from_secs(1800);

@@ -29,8 +29,8 @@ use std::path::Path;
 use std::time::Instant;
 
 use crate::error::{ErrorContext as _, Result};
-use crate::progress::ProgressLine;
 use crate::table::TextTable;
+use cairn_cli::progress::ProgressLine;
 use catalog::WorkloadGroup;
 use group_run::{GroupRun, ServerResults};
 use kubernetes::LargeStore;
@@ -59,7 +59,7 @@ pub(crate) async fn run(args: &MatrixArgs) -> Result<bool> {
     }
     let launcher = &args.run.launcher()?;
     let begin = Instant::now();
-    let progress = &ProgressLine::new();
+    let progress = &ProgressLine::default();
     check_page_path(args)?;
     let mut sides: Vec<ServerResults> = plan.sides.iter().map(|_| ServerResults::default()).collect();
     let mut stores: Vec<Option<LargeStore>> = plan.sides.iter().map(|_| None).collect();

@@ -22,9 +22,9 @@ use crate::error::Result;
 use crate::flags::LoadArgs;
 use crate::load;
 use crate::measurement::{FailureCounts, Measurement, MetricRounds};
-use crate::progress::ProgressLine;
 use crate::request::{DataShape, Operation};
 use crate::server::Server;
+use cairn_cli::progress::ProgressLine;
 
 /// Above this share of the CPUs, other work makes wall-clock times unreliable.
 const OTHERS_BUSY_MAX: f64 = 0.1;
@@ -42,7 +42,7 @@ struct PresetRun<'a> {
 
 impl PresetRun<'_> {
     fn new(load: &LoadArgs, warmup: Duration) -> PresetRun<'_> {
-        let progress = ProgressLine::new();
+        let progress = ProgressLine::default();
         let failures = FailureCounts::default();
         PresetRun { load, warmup, progress, stage: String::new(), failures, others_busy: None }
     }

@@ -23,9 +23,9 @@ use crate::{
     files::Pairs,
     moment::{Moment, unknown_time},
     mutants::planted,
-    progress::{Progress, ProgressUnit},
     storage::BackupStorage,
 };
+use cairn_cli::progress::{Progress, ProgressUnit};
 use cairn_core::mirror::MirrorChange;
 use cairn_insight::{ChangeRecord, ClockStep, TimeMark, times::UnknownTime};
 use cairn_mvcc::Revision;
@@ -317,7 +317,8 @@ impl BackupReader {
         let state = end.batches.pop().and_then(|batch| batch.state).ok_or_else(|| no_content(end_id))?;
         // The end was just read, and the compacted parts have no change that the point must note.
         let ids = Vec::from_iter(route.objects().skip(1 + end.compacted_parts.min(route.parts) as usize));
-        let mut progress = Progress::new("finding the point", ProgressUnit::Objects, ids.len() as u64);
+        let mut progress =
+            Progress::new("finding the point", ProgressUnit::Things("objects"), ids.len() as u64);
         let mut point =
             RestorePoint::new(route, revision, self.bracket.map(|bracket| bracket.limit()), state);
         let mut objects = pin!(self.read_all(ids, CachePolicy::Store));
@@ -325,7 +326,7 @@ impl BackupReader {
             for batch in content.batches {
                 point.note(batch).ok_or_else(|| no_content(id))?;
             }
-            progress.tick(1);
+            progress.tick_and_draw(1);
         }
         Ok(point)
     }
@@ -376,7 +377,8 @@ impl BackupReader {
         mut each: impl AsyncFnMut(Vec<ChangeRecord>) -> Result<(), ReadError>,
     ) -> Result<(), ReadError> {
         let ids = Vec::from_iter(point.route.objects().skip(1));
-        let mut progress = Progress::new("reading the backup", ProgressUnit::Objects, ids.len() as u64);
+        let mut progress =
+            Progress::new("reading the backup", ProgressUnit::Things("objects"), ids.len() as u64);
         let mut objects = pin!(self.read_all(ids, CachePolicy::Skip));
         let mut last = Revision::default();
         while let Some((id, _, content)) = objects.try_next().await? {
@@ -395,7 +397,7 @@ impl BackupReader {
                 }
             }
             each(records).await?;
-            progress.tick(1);
+            progress.tick_and_draw(1);
         }
         Ok(())
     }

@@ -15,9 +15,9 @@ use super::{
 use crate::{
     error::{BackupError, Result},
     moment::Moment,
-    progress::{Progress, ProgressUnit},
     storage::BackupStorage,
 };
+use cairn_cli::progress::{Progress, ProgressUnit};
 use futures_util::TryStreamExt as _;
 
 pub(crate) async fn no_single_line(
@@ -120,9 +120,12 @@ impl BackupReader {
             let Some(route) = self.last_early_route().or_else(oldest) else { break };
             let ids = Vec::from_iter(route.objects());
             let mut progress =
-                Progress::new("checking another point", ProgressUnit::Objects, ids.len() as u64);
-            let checked =
-                self.read_all(ids, CachePolicy::Skip).map_ok(|_| progress.tick(1)).try_collect::<()>().await;
+                Progress::new("checking another point", ProgressUnit::Things("objects"), ids.len() as u64);
+            let checked = self
+                .read_all(ids, CachePolicy::Skip)
+                .map_ok(|_| progress.tick_and_draw(1))
+                .try_collect::<()>()
+                .await;
             match checked {
                 Ok(()) => return Ok(Some(route.end)),
                 Err(ReadError::Object(id, fault)) => self.exclude(id, fault),

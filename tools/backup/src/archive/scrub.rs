@@ -11,10 +11,8 @@ use super::{
     object::ObjectFault,
     reader::{BackupReader, ReadError},
 };
-use crate::{
-    error::Result,
-    progress::{Progress, ProgressUnit},
-};
+use crate::error::Result;
+use cairn_cli::progress::{Progress, ProgressUnit};
 use futures_util::StreamExt as _;
 use std::{collections::BTreeSet, pin::pin};
 
@@ -45,7 +43,8 @@ pub async fn scrub_line(reader: &BackupReader, verified: Option<&Route>) -> Resu
         ids.remove(&id);
     }
 
-    let mut progress = Progress::new("checking the earlier points", ProgressUnit::Objects, ids.len() as u64);
+    let mut progress =
+        Progress::new("checking the earlier points", ProgressUnit::Things("objects"), ids.len() as u64);
     let mut objects = pin!(reader.read_each(Vec::from_iter(ids)));
     let mut faults = Vec::new();
     let mut undecrypted = 0;
@@ -57,7 +56,7 @@ pub async fn scrub_line(reader: &BackupReader, verified: Option<&Route>) -> Resu
             Err(ReadError::Other(error)) => return Err(error),
             Err(ReadError::BeforeRoute(_)) => unreachable!("no time was searched"),
         }
-        progress.tick(1);
+        progress.tick_and_draw(1);
     }
     if !faults.is_empty() {
         let present = reader.storage.list_line(reader.line).await?;

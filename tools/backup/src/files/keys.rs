@@ -6,11 +6,9 @@
 //! Never     makes a store on the disk.
 
 use super::{FileFormat, SnapshotFile};
-use crate::{
-    error::{BackupError, Result},
-    progress::{Progress, ProgressUnit},
-};
+use crate::error::{BackupError, Result};
 use bytes::Bytes;
+use cairn_cli::progress::{Progress, ProgressUnit};
 use cairn_core::{mirror::MirrorChange, replay::replay};
 use cairn_engine::{
     inspect::Store,
@@ -31,7 +29,7 @@ pub fn read_pairs(
     wanted: impl Fn(&[u8]) -> bool,
 ) -> Result<(i64, Pairs)> {
     let mut pairs = Pairs::new();
-    let mut progress = Progress::new("reading", ProgressUnit::Changes, 0);
+    let mut progress = Progress::new("reading", ProgressUnit::Things("changes"), 0);
     let apply = |change: StoredChange<'_>| {
         progress.tick(1);
         if revision.is_none_or(|revision| change.revision.main <= revision) && wanted(change.kv.key) {

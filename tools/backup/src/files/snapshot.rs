@@ -20,7 +20,7 @@ use zip::{ZipArchive, result::ZipError};
 
 use super::format::{FileFormat, HEAD_BYTES};
 use crate::error::BackupError;
-use crate::progress::{Progress, ProgressUnit};
+use cairn_cli::progress::{Progress, ProgressUnit};
 
 /// The checksum at the end of a snapshot. A database without one has whole sectors.
 const CHECKSUM_BYTES: u64 = 32;

@@ -8,12 +8,12 @@
 //! Never     decides where the settings come from.
 
 use super::{Backend, ListRange, s3_settings::S3Settings};
-use crate::progress::{Progress, ProgressUnit};
 use crate::{
     error::{BackupError, Result},
     layout::{catalog::Catalog, name::ObjectName, object},
 };
 use bytes::Bytes;
+use cairn_cli::progress::{Progress, ProgressUnit};
 use futures_util::{FutureExt as _, TryStreamExt as _, future::BoxFuture};
 use object_store::{
     BackoffConfig, Error, GetOptions, GetRange, ListResult, ObjectStore as _, ObjectStoreExt as _,
@@ -89,7 +89,7 @@ impl Bucket {
     }
 
     async fn list(&self, range: ListRange) -> io::Result<Catalog> {
-        let mut progress = Progress::new("listing", ProgressUnit::Objects, 0);
+        let mut progress = Progress::new("listing", ProgressUnit::Things("objects"), 0);
         let mut catalog = Catalog::default();
         let offset = (!range.first.is_empty()).then(|| format!("{}{}", self.prefix, range.first));
         let add = |page: ListResult| {

@@ -13,8 +13,8 @@ use crate::layout::{
     name::{LineId, ObjectId, ObjectName},
     object::{self, HEAD_BYTES},
 };
-use crate::progress::{Progress, ProgressUnit};
 use bytes::Bytes;
+use cairn_cli::progress::{Progress, ProgressUnit};
 use cairn_engine::io::{ReplaceOptions, TempName, replace_file};
 use futures_util::{FutureExt as _, future::BoxFuture};
 use std::{
@@ -48,7 +48,7 @@ impl Directory {
     }
 
     fn list(&self, range: &ListRange) -> io::Result<Catalog> {
-        let mut progress = Progress::new("listing", ProgressUnit::Objects, 0);
+        let mut progress = Progress::new("listing", ProgressUnit::Things("objects"), 0);
         // A line that has no folder yet is empty, but a target that is gone is not.
         fs::read_dir(&self.root)?;
         let mut catalog = Catalog::default();

@@ -15,7 +15,7 @@ use crate::{
     raw,
 };
 use bytes::Bytes;
-use cairn_engine_tool::progress::{Progress, ProgressUnit};
+use cairn_cli::progress::{Progress, ProgressUnit};
 use cairn_proto::{etcdserverpb as pb, keys::end_of_prefix};
 use futures_util::future::{Either, join_all, select};
 use std::{

@@ -28,7 +28,7 @@ use crate::new_file::parent_of;
 use crate::outcome::{Failure, Outcome, Soundness};
 use crate::output::{FactList, Output};
 use crate::partial::PartialFile;
-use crate::progress::{Progress, ProgressUnit};
+use cairn_cli::progress::{Progress, ProgressUnit};
 use cairn_common::text::{grouped, size};
 
 /// Without space for a private copy, the command gives up after this many attempts.

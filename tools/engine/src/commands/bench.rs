@@ -25,7 +25,7 @@ use super::vfs;
 use crate::cli;
 use crate::outcome::{Failure, Outcome, Soundness};
 use crate::output::{Column, Output, StreamingTable, left, right};
-use crate::progress::{Progress, ProgressUnit};
+use cairn_cli::progress::{Progress, ProgressUnit};
 use cairn_common::text::{grouped, size};
 
 /// The scratch directory.

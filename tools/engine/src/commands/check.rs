@@ -21,8 +21,8 @@ use crate::cli;
 use crate::member_paths::MemberPaths;
 use crate::outcome::{Failure, Outcome, Soundness};
 use crate::output::{Column, FactList, Output, StreamingTable, TextStyle, left, right};
-use crate::progress::{Progress, ProgressUnit};
 use crate::store_kind::StoreKind;
+use cairn_cli::progress::{Progress, ProgressUnit};
 use cairn_common::text::{counted, grouped, size};
 
 #[derive(Serialize)]

@@ -22,9 +22,9 @@ use crate::copy::StoppedMemberLock;
 use crate::member_paths::MemberPaths;
 use crate::outcome::{Outcome, Soundness};
 use crate::output::{FactList, Output};
-use crate::progress::{Progress, ProgressUnit};
 use crate::store_kind::StoreKind;
 use crate::target::{self, NewDataDir};
+use cairn_cli::progress::{Progress, ProgressUnit};
 use cairn_common::text::{grouped, size};
 
 /// A transaction ends once it has this many bytes, so it exceeds them by at most one entry.

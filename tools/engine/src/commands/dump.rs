@@ -20,7 +20,7 @@ use crate::bytes::{escaped, put};
 use crate::cli;
 use crate::outcome::{Outcome, Soundness};
 use crate::output::{Column, Output, StreamingTable, left, right};
-use crate::progress::{Progress, ProgressUnit};
+use cairn_cli::progress::{Progress, ProgressUnit};
 use cairn_common::text::{grouped, size};
 
 const KEY_COLUMNS: &[Column] =

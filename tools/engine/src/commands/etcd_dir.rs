@@ -26,7 +26,7 @@ use super::from_etcd::{ConvertedMember, EtcdLog, make, open, refused};
 use crate::cli;
 use crate::outcome::{Failure, Outcome, Soundness};
 use crate::output::{Column, FactList, Output, StreamingTable, left, right};
-use crate::progress::{Progress, ProgressUnit};
+use cairn_cli::progress::{Progress, ProgressUnit};
 use cairn_common::text::grouped;
 
 const ADVICE: &str = "use the directory of another member, or a snapshot";

@@ -25,7 +25,7 @@ use crate::cli;
 use crate::outcome::{Failure, Outcome, Soundness};
 use crate::output::{FactList, Output};
 use crate::partial::PartialFile;
-use crate::progress::{Progress, ProgressUnit};
+use cairn_cli::progress::{Progress, ProgressUnit};
 use cairn_common::text::{grouped, size};
 
 /// The version of the format that this build writes and reads.

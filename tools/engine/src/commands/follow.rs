@@ -29,8 +29,8 @@ use super::{embedded_kind_of, log, members_of, skipped_index};
 use crate::member_paths::MemberPaths;
 use crate::outcome::{Failure, Outcome};
 use crate::output::Output;
-use crate::progress::{Progress, ProgressUnit};
 use crate::{cli, copy};
+use cairn_cli::progress::{Progress, ProgressUnit};
 
 /// The command fails if a step is overtaken this often without any progress.
 const IDLE_MAX: u32 = 20;

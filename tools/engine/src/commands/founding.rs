@@ -24,8 +24,8 @@ use crate::cli;
 use crate::member_paths::MemberPaths;
 use crate::outcome::{Failure, Outcome};
 use crate::output::FactList;
-use crate::progress::{Progress, ProgressUnit};
 use crate::target::{self, NewDataDir};
+use cairn_cli::progress::{Progress, ProgressUnit};
 
 /// The kind of a Raft log entry that holds a request.
 pub(super) const REQUEST: u8 = 0;

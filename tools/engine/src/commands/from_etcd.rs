@@ -22,8 +22,8 @@ use super::founding::{ClusterPlan, NewCluster, found_on_loaded};
 use crate::cli;
 use crate::outcome::{Failure, Outcome, Soundness};
 use crate::output::{FactList, Output};
-use crate::progress::{Progress, ProgressUnit};
 use crate::target::{self, NewDataDir};
+use cairn_cli::progress::{Progress, ProgressUnit};
 use cairn_common::text::{grouped, size};
 
 /// etcd's default cost of a password hash.

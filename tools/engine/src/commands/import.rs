@@ -33,8 +33,8 @@ use crate::bytes::unbase64;
 use crate::cli;
 use crate::outcome::{Failure, Outcome, Soundness};
 use crate::output::{FactList, Output};
-use crate::progress::{Progress, ProgressUnit};
 use crate::target::{self, NewDataDir};
+use cairn_cli::progress::{Progress, ProgressUnit};
 use cairn_common::text::{counted, grouped};
 
 /// A transaction ends once it has this many bytes of keys and values, so it exceeds them by at most one change.

@@ -24,8 +24,8 @@ use super::{PAGE, vfs};
 use crate::bytes::escaped;
 use crate::member_paths::{MemberPaths, STORE_FILE};
 use crate::outcome::{Failure, Outcome};
-use crate::progress::{Progress, ProgressUnit};
 use crate::target;
+use cairn_cli::progress::{Progress, ProgressUnit};
 use cairn_common::text::counted;
 
 /// An intact checkpoint, and what each member's WAL has after it.

@@ -16,7 +16,7 @@ use crate::cli;
 use crate::member_paths::MemberPaths;
 use crate::outcome::{Outcome, Soundness};
 use crate::output::{Column, Output, StreamingTable, left, right};
-use crate::progress::{Progress, ProgressUnit};
+use cairn_cli::progress::{Progress, ProgressUnit};
 
 const COLUMNS: &[Column] = &[
     right("PAGE"),

@@ -18,7 +18,7 @@ use super::follow::log_behind;
 use super::{PAGE, vfs};
 use crate::member_paths::MemberPaths;
 use crate::outcome::{Failure, Outcome};
-use crate::progress::{Progress, ProgressUnit};
+use cairn_cli::progress::{Progress, ProgressUnit};
 use cairn_common::text::size;
 
 /// The copy fails if the member overtakes this many rounds. A round reads only what changed since the one before.

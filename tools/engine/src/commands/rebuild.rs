@@ -24,8 +24,8 @@ use super::founding::{ClusterPlan, NewCluster, found_on_loaded};
 use super::stopped;
 use crate::cli;
 use crate::outcome::{Failure, Outcome};
-use crate::progress::Progress;
 use crate::target::{self, NewDataDir};
+use cairn_cli::progress::Progress;
 
 /// A store that is being filled. The directory is the last field, so that it goes after the files are closed.
 pub(crate) struct NewStore {

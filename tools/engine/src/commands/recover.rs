@@ -40,8 +40,8 @@ use crate::copy::StoppedMemberLock;
 use crate::member_paths::MemberPaths;
 use crate::outcome::{Failure, Outcome, Soundness};
 use crate::output::{Column, FactList, Output, StreamingTable, left, right};
-use crate::progress::{Progress, ProgressUnit};
 use crate::target::{self, NewDataDir};
+use cairn_cli::progress::{Progress, ProgressUnit};
 
 /// More revisions than a cluster uses between a loss and its recovery.
 const BUMP_FLAGS: &str = "--bump-revision 1000000000 --mark-compacted";

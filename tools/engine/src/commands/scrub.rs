@@ -21,7 +21,7 @@ use crate::cli;
 use crate::member_paths::{MemberPaths, STORE_FILE};
 use crate::outcome::{Outcome, Soundness};
 use crate::output::{FactList, Output, TextStyle};
-use crate::progress::{Progress, ProgressUnit};
+use cairn_cli::progress::{Progress, ProgressUnit};
 use cairn_common::text::{counted, grouped, size};
 
 /// Pages of a step.

@@ -23,7 +23,7 @@ use crate::bytes::{escaped, percent, put};
 use crate::cli;
 use crate::outcome::{Outcome, Soundness};
 use crate::output::{Column, Output, StreamingTable, left, right};
-use crate::progress::{Progress, ProgressUnit};
+use cairn_cli::progress::{Progress, ProgressUnit};
 use cairn_common::text::{grouped, size};
 
 /// At most this many prefixes have sums of their own.

@@ -18,8 +18,8 @@ use cairn_mvcc::SCHEMA;
 use super::from_etcd::refused;
 use crate::member_paths::{MemberPaths, format_of};
 use crate::outcome::Outcome;
-use crate::progress::{Progress, ProgressUnit};
 use crate::{cli, target};
+use cairn_cli::progress::{Progress, ProgressUnit};
 
 /// Finds a member's directories or a backup, or unpacks a snapshot.
 pub(crate) fn find_keys(args: &cli::MemberArgs) -> Outcome<MemberPaths> {

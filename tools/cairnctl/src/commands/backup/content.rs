@@ -9,7 +9,7 @@ use crate::{
     failure::{Failure, Outcome},
     text::size,
 };
-use cairn_engine_tool::progress::{Progress, ProgressUnit};
+use cairn_cli::progress::{Progress, ProgressUnit};
 use cairn_etcd::EtcdDatabase;
 use std::{collections::HashMap, fs::File};
 

@@ -11,11 +11,11 @@ use crate::{
     print,
     text::size,
 };
+use cairn_cli::progress::{Progress, ProgressUnit};
 use cairn_common::{
     syntax::escape_bytes,
     text::{grouped, span},
 };
-use cairn_engine_tool::progress::{Progress, ProgressUnit};
 use cairn_insight::diagnosis::{Diagnosis, Finding, Severity};
 use serde::Serialize;
 use std::{

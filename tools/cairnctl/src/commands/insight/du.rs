@@ -15,11 +15,11 @@ use crate::{
     print, raw,
     text::size,
 };
+use cairn_cli::progress::{Progress, ProgressUnit};
 use cairn_common::{
     syntax::escape_bytes,
     text::{grouped, percent},
 };
-use cairn_engine_tool::progress::{Progress, ProgressUnit};
 use cairn_insight::{UsageNode, UsageRequest, UsageResponse};
 use serde_json::{Value, json};
 use tonic::Response;

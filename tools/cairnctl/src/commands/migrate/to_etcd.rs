@@ -21,12 +21,10 @@ use crate::{
     report::EventReporter,
     table,
 };
+use cairn_cli::progress::{Progress, ProgressUnit};
 use cairn_common::syntax::format_size;
 use cairn_core::{quota::exceeded_quota, state::members::Members};
-use cairn_engine_tool::{
-    new_file::PRIVATE_MODE,
-    progress::{Progress, ProgressUnit},
-};
+use cairn_engine_tool::new_file::PRIVATE_MODE;
 use cairn_etcd::{EtcdDatabase, RestartFiles, log::sequence_of};
 use cairn_insight::{ClusterFacts, TakeoverPhase};
 use cairn_proto::{etcdserverpb::StatusRequest, membershippb::Member};

@@ -15,7 +15,7 @@ use crate::{
     flags::FlagValues,
     source,
 };
-use cairn_engine_tool::progress::{Progress, ProgressUnit};
+use cairn_cli::progress::{Progress, ProgressUnit};
 use cairn_proto::{
     errors,
     etcdserverpb::{

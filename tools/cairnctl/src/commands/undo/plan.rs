@@ -23,7 +23,7 @@ use cairn_backup::{
     files::{Pairs, read_pairs},
     moment::Moment,
 };
-use cairn_engine_tool::progress::{Progress, ProgressUnit};
+use cairn_cli::progress::{Progress, ProgressUnit};
 use cairn_proto::{errors, etcdserverpb::RangeRequest, mvccpb::KeyValue};
 use std::{
     collections::{BTreeMap, BTreeSet},

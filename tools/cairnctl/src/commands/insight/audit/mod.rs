@@ -13,8 +13,8 @@ use crate::{
     moment, print, raw,
 };
 use cairn_backup::moment::Moment;
+use cairn_cli::progress::{Progress, ProgressUnit};
 use cairn_common::{syntax::escape_bytes, text::counted};
-use cairn_engine_tool::progress::{Progress, ProgressUnit};
 use cairn_insight::{
     AuditQuery, AuditResult,
     audit::{AuditFileError, AuditLine, AuditOperation, AuditSearch, LIMIT_MAX},

@@ -1,17 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The progress of long work, on a terminal: a bar with rate and time left.
-//!
-//! Owns      the text of one line of standard error. `indicatif` draws it, and estimates the rate.
-//! Holds     1. nothing is shown during the first second, nor if standard error is not a terminal;
-//!           2. the line is erased when the work ends.
-//! Never     slows the work: it reads the clock once in many ticks.
+//! Shows the progress of long work in one line of standard error, if that is a terminal, and erases it at the end.
 
 use std::fmt::Write;
 use std::time::Duration;
 
+use cairn_common::text::{grouped, size};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressState, ProgressStyle};
-
-use cairn_common::text::size;
 
 const QUIET: Duration = Duration::from_secs(1);
 const REDRAWS_PER_SECOND: u8 = 10;
@@ -30,11 +24,12 @@ impl ProgressUnit {
     fn show(self, n: u64) -> String {
         match self {
             ProgressUnit::Bytes => size(n),
-            ProgressUnit::Things(noun) => format!("{} {noun}", cairn_common::text::grouped(n)),
+            ProgressUnit::Things(noun) => format!("{} {noun}", grouped(n)),
         }
     }
 }
 
+/// A bar with rate and time left. It appears after the first second, and reads the clock only once in many ticks.
 pub struct Progress {
     bar: ProgressBar,
     done: u64,
@@ -72,7 +67,8 @@ impl Progress {
         }
     }
 
-    fn tick_and_draw(&mut self, units: u64) {
+    /// Ticks and always reads the clock, for work of which a few units can take long, such as objects over a slow link.
+    pub fn tick_and_draw(&mut self, units: u64) {
         self.done += units;
         if self.is_quiet && self.bar.elapsed() >= QUIET {
             self.is_quiet = false;
@@ -81,21 +77,6 @@ impl Progress {
         }
         self.bar.set_position(self.done);
     }
-}
-
-/// Makes the library of backups show its progress in this way.
-pub fn show_backup_progress() {
-    cairn_backup::progress::set_display(|what, unit, total| {
-        let unit = match unit {
-            cairn_backup::progress::ProgressUnit::Bytes => ProgressUnit::Bytes,
-            cairn_backup::progress::ProgressUnit::Changes => ProgressUnit::Things("changes"),
-            _ => ProgressUnit::Things("objects"),
-        };
-        let mut progress = Progress::new(what, unit, total);
-        // Over a slow link, few objects take long.
-        let reads_clock = unit == ProgressUnit::Things("objects") && total > 0;
-        Box::new(move |units| if reads_clock { progress.tick_and_draw(units) } else { progress.tick(units) })
-    });
 }
 
 fn style(unit: ProgressUnit, total: u64) -> ProgressStyle {
@@ -114,6 +95,35 @@ fn style(unit: ProgressUnit, total: u64) -> ProgressStyle {
         .with_key("done", amount(ProgressState::pos))
         .with_key("total", amount(|state| state.len().unwrap_or_default()))
         .with_key("rate", amount(|state| state.per_sec() as u64))
+}
+
+/// Names the current step of a run. The line is erased by [`ProgressLine::clear`], or when the last clone is dropped.
+#[derive(Clone)]
+pub struct ProgressLine(ProgressBar);
+
+impl Default for ProgressLine {
+    fn default() -> ProgressLine {
+        let style = ProgressStyle::with_template("{prefix}{msg}").expect("the template is well formed");
+        ProgressLine(ProgressBar::no_length().with_style(style))
+    }
+}
+
+impl ProgressLine {
+    /// Sets the text before each following note.
+    pub fn stage(&self, prefix: impl Into<String>) {
+        self.0.set_prefix(prefix.into());
+        self.note("");
+    }
+
+    pub fn note(&self, text: &str) {
+        self.0.set_message(text.to_owned());
+        // The bar skips updates that follow each other closely, and this one may stand for minutes.
+        self.0.force_draw();
+    }
+
+    pub fn clear(&self) {
+        self.0.finish_and_clear();
+    }
 }
 
 #[cfg(test)]
