@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Makes the manual pages and the shell completions of `engine`, next to the binary: `target/PROFILE/engine-docs`.
-//!
-//! Owns      the list of files to make, and their place.
-//! Never     knows a command: it walks the commands that `command_line.rs` declares.
 
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
@@ -13,13 +10,9 @@ use clap_complete::Shell;
 #[allow(dead_code, unreachable_pub)] // the program reads the fields, and `cairnctl` fills them
 #[path = "src/cli.rs"]
 mod cli;
-#[allow(dead_code)] // the program reads the fields
-#[path = "src/command_line.rs"]
-mod command_line;
 
 fn main() -> io::Result<()> {
     println!("cargo::rerun-if-changed=src/cli.rs");
-    println!("cargo::rerun-if-changed=src/command_line.rs");
     println!("cargo::rerun-if-changed=build.rs");
     let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets it for build scripts"));
     // OUT_DIR is target/PROFILE/build/PACKAGE/out.
@@ -27,7 +20,7 @@ fn main() -> io::Result<()> {
     let docs = profile.join("engine-docs");
     fs::create_dir_all(docs.join("man1"))?;
     fs::create_dir_all(docs.join("completions"))?;
-    let command = command_line::Cli::command();
+    let command = cli::Cli::command();
     clap_mangen::generate_to(command.clone(), docs.join("man1"))?;
     completions(command, &docs.join("completions"))
 }

@@ -1,17 +1,296 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The released arguments of the commands, which other programs can pass to `tasks`.
+//! The command line: every command and flag, with its help.
 //!
-//! Owns      their names, defaults and help texts. `command_line.rs` has the commands themselves.
-//! Holds     no struct here gains a field. A command that needs a new flag gets its own struct in `command_line.rs`.
-//! Never     knows the engine: this file is compiled into the build script too.
+//! `build.rs` compiles this file too, to make the manual pages and the shell completions, so it must not use the engine.
 
+use std::ffi::OsString;
 use std::num::NonZeroU64;
 use std::path::PathBuf;
 
-use clap::Args;
+use clap::{Args, Parser, Subcommand};
+
+const EXIT_CODES: &str = "\
+Exit codes:
+  0   the files are intact
+  1   corruption was found; each case is reported with its file, page and tree
+  2   the files are missing, unreadable or in use
+  64  the command line is invalid";
+
+/// Inspects, copies and repairs the files of a Cairn member.
+///
+/// DIR is a data directory, its `member` directory, or the directory that holds
+/// `engine.db`. Read-only commands also accept a backup. The member may be running:
+/// these commands never block it, follow its newest checkpoint, and do not report
+/// its normal writes as corruption.
+/// `dump`, `get`, `stats` and `export` show the newest checkpoint and the WAL
+/// entries after it. Together they hold every write that the member has
+/// acknowledged. These four also read a snapshot file from `snapshot save`, which
+/// they unpack in TMPDIR.
+#[derive(Parser, Debug)]
+#[command(name = "engine", version, after_help = EXIT_CODES, verbatim_doc_comment)]
+#[command(subcommand_required = true, arg_required_else_help = true, disable_help_subcommand = true)]
+pub(crate) struct Cli {
+    #[command(subcommand)]
+    pub command: Command,
+
+    /// Print JSON; tools/engine/JSON.md describes the fields
+    #[arg(long, global = true)]
+    pub json: bool,
+}
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum Command {
+    /// Summarize a store: format, checkpoints, trees, space usage, WAL
+    ///
+    /// Reads the file header, the space map and the WAL. To walk the trees, use `check`.
+    #[command(verbatim_doc_comment, mut_args = or_backup)]
+    Info(MemberArgs),
+
+    /// Check for corruption: all checksums, the trees, space map and WAL
+    ///
+    /// Walks all trees of the newest checkpoint. Verifies the checksum of every page,
+    /// and the trees' key order and bookkeeping (births, weights and counts). Compares
+    /// the space map with the pages that the trees use, and the WAL with the
+    /// checkpoint. Reports all corruption, not only the first case, and marks it as
+    /// harmless if it causes no data loss.
+    #[command(verbatim_doc_comment, mut_args = or_backup)]
+    Check(CheckArgs),
+
+    /// List keys or changes, or show the keys as a tree
+    ///
+    /// Lists the live keys, now or at an older revision with --at. The whole listing shows one revision,
+    /// even while the member runs.
+    /// With --changes it lists every stored change instead, in the order of revisions, except those that
+    /// compaction has removed. With --tree it counts the keys under each prefix.
+    #[command(verbatim_doc_comment, mut_args = or_backup)]
+    Dump(DumpArgs),
+
+    /// Show a key's latest value, an older one, or its stored history
+    #[command(verbatim_doc_comment, mut_args = or_backup)]
+    Get(GetArgs),
+
+    /// Show space usage by tree and by key prefix
+    ///
+    /// Walks all trees of the newest checkpoint. Reads every key and every stored change, including those
+    /// that are only in the WAL.
+    #[command(verbatim_doc_comment, mut_args = or_backup)]
+    Stats(StatsArgs),
+
+    /// List every extent (run of pages) that the trees use, in file order
+    #[command(mut_args = or_backup)]
+    Pages(PagesArgs),
+
+    /// Show one page: its type, its contents, and whether it is in use
+    ///
+    /// If N is any page of a node or blob, the whole extent is shown. A free page may still hold its old
+    /// content.
+    #[command(verbatim_doc_comment, mut_args = or_backup)]
+    Page(PageArgs),
+
+    /// Draw the file layout: live pages by tree, soon-free and free pages
+    ///
+    /// Soon-free pages are those that only the two previous checkpoints use.
+    #[command(verbatim_doc_comment, mut_args = or_backup)]
+    Map(MapArgs),
+
+    /// Dump or verify the write-ahead log (WAL)
+    #[command(subcommand)]
+    Wal(WalCommand),
+
+    /// Back up a member's newest checkpoint and subsequent WAL to a file
+    ///
+    /// The member may be running, and is not slowed or blocked. The backup holds every
+    /// write that the member acknowledged before the command started. Every page is
+    /// verified as it is copied. If the member overwrites pages before they are read,
+    /// the command temporarily needs space for a second copy next to FILE.
+    #[command(verbatim_doc_comment)]
+    Backup(BackupArgs),
+
+    /// Restore a backup or an etcd snapshot to a new data directory
+    ///
+    /// A member started on it has all keys, revisions, leases and users of the backup. Every page is
+    /// checked before the directory is put in place.
+    ///
+    /// With any of --name, --initial-cluster, --initial-cluster-token and --initial-advertise-peer-urls
+    /// it is a member of a new cluster, as with `etcdutl snapshot restore`. Restore each member from the same
+    /// backup, with its own --name and the same --initial-cluster:
+    ///
+    ///   engine restore FILE m1.etcd --name m1 --initial-cluster m1=http://10.0.0.1:2380,m2=...
+    ///
+    /// Without these flags, a backup of a single-member cluster keeps its member ID and cluster ID. A backup
+    /// from a multi-member cluster becomes a new single-member cluster.
+    ///
+    /// An etcd 3.4 to 3.7 snapshot (`etcdctl snapshot save`) always becomes a member of a new cluster, with
+    /// etcd's keys, revisions, leases, users and roles.
+    ///
+    /// Changes made after the backup are lost, and new changes would reuse their revisions. For clients that
+    /// remember revisions, such as those of Kubernetes, skip more revisions than were used since the backup:
+    /// --bump-revision 1000000000 --mark-compacted.
+    #[command(verbatim_doc_comment)]
+    Restore(RestoreArgs),
+
+    /// Verify the newest checkpoint on disk, bypassing the page cache
+    ///
+    /// `check` may read from the OS page cache. `scrub` reads the disk itself, as the
+    /// member does in the background with --scrub-rate. It retries a bad read three
+    /// times before it reports corruption. It keeps up with a member that is writing,
+    /// however long the pass takes.
+    #[command(verbatim_doc_comment)]
+    Scrub(ScrubArgs),
+
+    /// Write a defragmented copy of a store to another directory
+    ///
+    /// The member must be stopped. DIR is not modified. A running member shrinks its
+    /// file automatically, without a pause, but keeps a quarter of it free. `defrag`
+    /// makes it as small as possible, and stores adjacent keys together.
+    #[command(verbatim_doc_comment)]
+    Defrag(DefragArgs),
+
+    /// Export a store as JSON Lines, which `import` can load
+    ///
+    /// Writes all keys, now or at an older revision with --at, each with its revisions, version and lease.
+    /// With --history it writes all stored changes since the last compaction. The member may be running:
+    /// all lines show one revision. The first line has the current users, their password hashes, and the
+    /// roles. Members are not exported.
+    #[command(verbatim_doc_comment, mut_args = or_backup)]
+    Export(ExportArgs),
+
+    /// Create a data directory from an export
+    ///
+    /// A member started on it forms a new single-member cluster, with the revisions,
+    /// versions, leases, users and roles of the export. This works on files, not
+    /// through a running server, because a server would assign new revisions.
+    #[command(verbatim_doc_comment)]
+    Import(ImportArgs),
+
+    /// Benchmark the engine on a disk: durable inserts, point reads, a scan
+    ///
+    /// The "floor" is the raw disk baseline: the same bytes in the same batches,
+    /// checksummed, appended and fsynced. Results vary if other processes use the disk.
+    #[command(verbatim_doc_comment)]
+    Bench(BenchArgs),
+
+    /// Repair a copy of a corrupt store, and report any data loss
+    ///
+    /// The member must be stopped. DIR is not modified: the command creates a copy in
+    /// TO, and repairs and checks it so that a member can start on it. If you have a
+    /// backup or another member, use that instead.
+    #[command(subcommand, verbatim_doc_comment)]
+    Surgery(SurgeryCommand),
+}
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum SurgeryCommand {
+    /// Roll back to the previous checkpoint
+    ///
+    /// Use this if pages written by the newest checkpoint are corrupt. The member
+    /// replays the WAL from the previous checkpoint. Nothing is lost if the WAL begins
+    /// there and reaches the newest checkpoint; the command checks both. You can roll
+    /// back at most two checkpoints.
+    #[command(verbatim_doc_comment)]
+    PreviousSlot(SurgeryArgs),
+
+    /// Rebuild the space map from a walk over all trees
+    ///
+    /// Use this if the space map is inconsistent with the trees. (An unreadable map is
+    /// rebuilt at the next start.) All trees must be intact. Nothing is lost.
+    #[command(verbatim_doc_comment)]
+    RebuildSpaceMap(SurgeryArgs),
+
+    /// Truncate the WAL where it becomes unreadable
+    ///
+    /// Use this if a member refuses to start on its WAL. Keeps the entries after the
+    /// newest checkpoint up to the first missing one. All later entries are lost,
+    /// acknowledged or not. If the whole WAL is missing, the command starts a new one
+    /// at the checkpoint.
+    #[command(verbatim_doc_comment)]
+    CutWal(SurgeryArgs),
+
+    /// Copy all readable data to a new store, and list what is lost
+    ///
+    /// Use this if a store or its WAL is corrupt. Keeps the newest readable value of
+    /// each key, and no history. The result is a single-member cluster with new IDs and
+    /// a revision that is higher by a billion. If a lost record may have restricted
+    /// access, only a newly created administrator has any permissions. The exit code is
+    /// 1 if anything but history is lost. If other members survive, run
+    /// `cairnctl recover` on all of them first.
+    ///
+    /// Salvaging an embedded Database produces a Database.
+    #[command(verbatim_doc_comment)]
+    Salvage(SalvageArgs),
+}
 
 #[derive(Args, Debug)]
-pub struct ScrubArgs {
+pub(crate) struct SalvageArgs {
+    #[command(flatten)]
+    pub surgery: SurgeryArgs,
+
+    /// The name of the new member [default: that of the old one]
+    #[arg(long, value_name = "NAME")]
+    pub name: Option<String>,
+
+    /// The peer URLs of the new member [default: those of the old one]
+    #[arg(long, value_name = "URLS")]
+    pub initial_advertise_peer_urls: Option<String>,
+}
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum WalCommand {
+    /// List the records of the WAL
+    ///
+    /// Lists every record of every batch, oldest first, including records that a later one replaced. If
+    /// the WAL is corrupt, lists the records before the corruption.
+    #[command(verbatim_doc_comment, mut_args = or_backup)]
+    Dump(WalDumpArgs),
+
+    /// Verify the WAL, and its consistency with the store
+    ///
+    /// DIR may also be a WAL directory without a store.
+    #[command(verbatim_doc_comment, mut_args = or_backup)]
+    Verify(MemberArgs),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct WalDumpArgs {
+    #[command(flatten)]
+    pub place: MemberArgs,
+
+    /// List only Raft entries from this index on, and no other records
+    #[arg(long, value_name = "INDEX")]
+    pub from: Option<u64>,
+
+    /// List only Raft entries below this index, and no other records
+    #[arg(long, value_name = "INDEX")]
+    pub to: Option<u64>,
+
+    /// Print the full payload of each entry
+    #[arg(long)]
+    pub data: bool,
+
+    /// Decode the entries as requests; =Put,DeleteRange lists only those types
+    #[arg(long, value_name = "KIND", num_args = 0..=1, require_equals = true, value_delimiter = ',')]
+    pub requests: Option<Vec<String>>,
+
+    /// List only requests for keys with this prefix
+    #[arg(long, requires = "requests")]
+    pub prefix: Option<OsString>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct DefragArgs {
+    #[command(flatten)]
+    pub place: MemberArgs,
+
+    /// The data directory to create; it may exist if it has no member
+    pub to: PathBuf,
+
+    /// File format: 1 is uncompressed, for older builds; 2 compresses values [default: same as DIR]
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..=2))]
+    pub format: Option<u32>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct ScrubArgs {
     #[command(flatten)]
     pub store: StoreDir,
 
@@ -21,7 +300,7 @@ pub struct ScrubArgs {
 }
 
 #[derive(Args, Debug)]
-pub struct ExportArgs {
+pub(crate) struct ExportArgs {
     #[command(flatten)]
     pub store: StoreDir,
 
@@ -41,7 +320,7 @@ pub struct ExportArgs {
 }
 
 #[derive(Args, Debug)]
-pub struct ImportArgs {
+pub(crate) struct ImportArgs {
     /// The export file; `-` for standard input
     pub file: PathBuf,
 
@@ -62,7 +341,7 @@ pub struct ImportArgs {
 }
 
 #[derive(Args, Debug)]
-pub struct BenchArgs {
+pub(crate) struct BenchArgs {
     /// A directory on the disk to benchmark; a temporary directory is created in it
     pub dir: PathBuf,
 
@@ -87,7 +366,7 @@ fn bytes(text: &str) -> Result<u64, &'static str> {
 
 /// The store to repair, and the directory for the repaired copy.
 #[derive(Args, Debug)]
-pub struct SurgeryArgs {
+pub(crate) struct SurgeryArgs {
     #[command(flatten)]
     pub place: MemberArgs,
 
@@ -111,7 +390,7 @@ pub struct MemberArgs {
 }
 
 /// Adds to the help of a command that only reads that it also takes a backup.
-pub(crate) fn or_backup(arg: clap::Arg) -> clap::Arg {
+fn or_backup(arg: clap::Arg) -> clap::Arg {
     if arg.get_id() == "dir" {
         arg.help("The data directory, the directory that holds engine.db, or a backup")
     } else {
@@ -121,7 +400,7 @@ pub(crate) fn or_backup(arg: clap::Arg) -> clap::Arg {
 
 /// The WAL that a command replays on top of the newest checkpoint.
 #[derive(Args, Debug)]
-pub struct ReplayArgs {
+pub(crate) struct ReplayArgs {
     /// The WAL directory, if it is not `wal` next to engine.db
     #[arg(long, value_name = "DIR")]
     pub wal_dir: Option<PathBuf>,
@@ -132,7 +411,7 @@ pub struct ReplayArgs {
 }
 
 #[derive(Args, Debug)]
-pub struct BackupArgs {
+pub(crate) struct BackupArgs {
     #[command(flatten)]
     pub place: MemberArgs,
 
@@ -182,7 +461,7 @@ pub struct RestoreArgs {
 }
 
 #[derive(Args, Debug)]
-pub struct CheckArgs {
+pub(crate) struct CheckArgs {
     #[command(flatten)]
     pub place: MemberArgs,
 
@@ -193,13 +472,13 @@ pub struct CheckArgs {
 
 /// Where the store is.
 #[derive(Args, Debug)]
-pub struct StoreDir {
+pub(crate) struct StoreDir {
     /// The data directory, or the directory that holds engine.db
     pub dir: PathBuf,
 }
 
 #[derive(Args, Debug)]
-pub struct DumpArgs {
+pub(crate) struct DumpArgs {
     #[command(flatten)]
     pub store: StoreDir,
 
@@ -243,7 +522,7 @@ pub struct DumpArgs {
 
 /// How keys are grouped.
 #[derive(Args, Debug)]
-pub struct GroupingArgs {
+pub(crate) struct GroupingArgs {
     /// The separator between the levels of a key
     #[arg(long, value_name = "CHAR", default_value = "/")]
     pub delimiter: char,
@@ -255,14 +534,14 @@ pub struct GroupingArgs {
 
 /// How a key on the command line is read.
 #[derive(Args, Debug)]
-pub struct KeySyntax {
+pub(crate) struct KeySyntax {
     /// Read \xNN in keys as a byte and \\ as a backslash, as they are printed
     #[arg(long)]
     pub escaped: bool,
 }
 
 #[derive(Args, Debug)]
-pub struct GetArgs {
+pub(crate) struct GetArgs {
     #[command(flatten)]
     pub store: StoreDir,
 
@@ -289,7 +568,7 @@ pub struct GetArgs {
 }
 
 #[derive(Args, Debug)]
-pub struct StatsArgs {
+pub(crate) struct StatsArgs {
     #[command(flatten)]
     pub store: StoreDir,
 
@@ -312,7 +591,7 @@ pub struct StatsArgs {
 }
 
 #[derive(Args, Debug)]
-pub struct PagesArgs {
+pub(crate) struct PagesArgs {
     #[command(flatten)]
     pub store: StoreDir,
 
@@ -322,7 +601,7 @@ pub struct PagesArgs {
 }
 
 #[derive(Args, Debug)]
-pub struct PageArgs {
+pub(crate) struct PageArgs {
     #[command(flatten)]
     pub store: StoreDir,
 
@@ -336,7 +615,7 @@ pub struct PageArgs {
 }
 
 #[derive(Args, Debug)]
-pub struct MapArgs {
+pub(crate) struct MapArgs {
     #[command(flatten)]
     pub store: StoreDir,
 
@@ -347,22 +626,4 @@ pub struct MapArgs {
     /// Cells per row of the map
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u16).range(8..=512))]
     pub width: u16,
-}
-
-#[derive(Args, Debug)]
-pub struct WalDump {
-    #[command(flatten)]
-    pub place: MemberArgs,
-
-    /// List only Raft entries from this index on, and no other records
-    #[arg(long, value_name = "INDEX")]
-    pub from: Option<u64>,
-
-    /// List only Raft entries below this index, and no other records
-    #[arg(long, value_name = "INDEX")]
-    pub to: Option<u64>,
-
-    /// Print the full payload of each entry
-    #[arg(long)]
-    pub data: bool,
 }

@@ -9,7 +9,6 @@
 
 pub mod bytes;
 pub mod cli;
-mod command_line;
 mod commands;
 mod copy;
 mod interrupt;
@@ -32,7 +31,7 @@ use std::process::ExitCode;
 use clap::Parser as _;
 use clap::error::ErrorKind;
 
-use command_line::{Cli, Command, SurgeryCommand, WalCommand};
+use cli::{Cli, Command, SurgeryCommand, WalCommand};
 use outcome::{Failure, Outcome};
 use output::Output;
 

@@ -17,7 +17,7 @@ use super::follow::log_behind;
 use super::peers::refuse_incomplete_copy;
 use super::{CheckpointReport, PAGE, next_step, vfs};
 use crate::bytes::percent;
-use crate::command_line::DefragArgs;
+use crate::cli::DefragArgs;
 use crate::copy::StoppedMemberLock;
 use crate::member_paths::MemberPaths;
 use crate::outcome::{Outcome, Soundness};

@@ -14,7 +14,7 @@ use super::damage::{self, DamageReport};
 use super::{log, requests, vfs};
 use crate::bytes::{escaped, put};
 use crate::cli;
-use crate::command_line::WalDumpArgs;
+use crate::cli::WalDumpArgs;
 use crate::member_paths::MemberPaths;
 use crate::outcome::{Outcome, Soundness};
 use crate::output::{Column, FactList, Output, StreamingTable, TextStyle, left, right};
@@ -44,7 +44,7 @@ struct RecordRow<'r> {
 
 pub(crate) fn dump(args: &WalDumpArgs, output: &mut Output) -> Outcome {
     requests::check_kinds(args.requests.as_deref().unwrap_or_default())?;
-    let (dir, paths) = MemberPaths::find_log(&args.records.place)?;
+    let (dir, paths) = MemberPaths::find_log(&args.place)?;
     let columns = if args.requests.is_some() { requests::COLUMNS } else { COLUMNS };
     let mut printer = RecordPrinter { args, table: StreamingTable::new(columns), output };
     let damage = match log::inspect_log(&dir, paths.as_ref()) {
@@ -78,7 +78,7 @@ struct RecordPrinter<'s> {
 
 impl RecordPrinter<'_> {
     fn batch(&mut self, segment: u64, batch: &BatchInfo) -> Outcome<()> {
-        let row = |record| RecordRow { segment, batch, record, data: self.args.records.data };
+        let row = |record| RecordRow { segment, batch, record, data: self.args.data };
         let rows: Vec<RecordRow<'_>> = match &batch.records[..] {
             // A parity block is written with its batch, so that is not durable yet.
             [] if batch.durable_no + 1 < batch.batch_no => Vec::new(),
@@ -100,7 +100,7 @@ impl RecordPrinter<'_> {
         let Some(LogRecord::Entry(entry)) = record else { return Ok(()) };
         let kinds = self.args.requests.as_deref().unwrap_or_default();
         let prefix = self.args.prefix.as_deref().unwrap_or_default().as_encoded_bytes();
-        let rows = requests::rows_of(entry, self.args.records.data);
+        let rows = requests::rows_of(entry, self.args.data);
         for row in rows.iter().filter(|row| row.is_of(kinds) && row.touches(prefix)) {
             match self.output.json {
                 true => self.output.json(row)?,
@@ -111,7 +111,7 @@ impl RecordPrinter<'_> {
     }
 
     fn wanted(&self, row: &RecordRow<'_>) -> bool {
-        let cli::WalDump { from, to, .. } = &self.args.records;
+        let WalDumpArgs { from, to, .. } = self.args;
         match row.record {
             Some(LogRecord::Entry(entry)) => {
                 from.is_none_or(|from| entry.index >= from) && to.is_none_or(|to| entry.index < to)

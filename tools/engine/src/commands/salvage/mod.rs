@@ -36,7 +36,7 @@ use super::start_flags::start_flags;
 use super::surgery::LostEntries;
 use super::{embedded_kind_of, vfs};
 use crate::cli;
-use crate::command_line::SalvageArgs;
+use crate::cli::SalvageArgs;
 use crate::copy::StoppedMemberLock;
 use crate::member_paths::MemberPaths;
 use crate::outcome::{Failure, Outcome};
