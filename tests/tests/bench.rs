@@ -36,68 +36,55 @@ fn goals(text: &str) -> Vec<Goal> {
         .collect()
 }
 
-/// Returns the requests a second in the table's row that has all these words. The rate follows the last of them.
-fn rate_in_table(text: &str, labels: [&str; 3]) -> f64 {
-    let mut rows = text.lines().map(|line| Vec::from_iter(line.split_whitespace()));
-    let row = rows.find(|row| labels.iter().all(|label| row.contains(label))).expect("the table has the row");
-    let rate = row.iter().skip_while(|word| **word != labels[2]).nth(1).expect("the row has a rate");
-    rate.replace(',', "").parse().expect("a number")
+fn names(goals: &[Goal]) -> Vec<&str> {
+    goals.iter().map(|(name, ..)| name.as_str()).collect()
+}
+
+/// Returns the rows of a command that compares etcd with itself, in one small round.
+fn rows_of_etcd_twice(command: &str) -> Option<Vec<serde_json::Value>> {
+    let etcd = tools::etcd()?;
+    let program = etcd.etcd.to_str().expect("a path in the build directory");
+    let report =
+        run_json(&[command, "--left", program, "--right", program, "--quick", "--rounds=1", "--seconds=1"]);
+    Some(report["rows"].as_array().expect("rows").clone())
+}
+
+/// Returns the median of each server in a row.
+fn medians(row: &serde_json::Value) -> [f64; 2] {
+    [0, 1].map(|side| row["medians"][side].as_f64().unwrap_or_else(|| panic!("a figure is missing: {row}")))
 }
 
 #[test]
 fn one_server_on_both_sides_of_a_comparison_has_ratios_near_one() {
-    let Some(etcd) = tools::etcd() else { return };
-    let program = etcd.etcd.to_str().expect("a path in the build directory");
-    let sides = ["--left", program, "--right", program];
-    let small = ["--rounds", "1", "--seconds", "1", "--warmup", "0.2", "--keys", "2000", "--in-flight", "32"];
-    let (output, text) = run(&[&["compare"], sides.as_slice(), &small].concat());
-    assert_eq!(output.status.code(), Some(0), "all requests are answered");
-    let goals = goals(&text);
-    let names: Vec<&str> = goals.iter().map(|(name, ..)| name.as_str()).collect();
-    assert_eq!(names, ["get.32.cpu", "put.32.throughput", "put.32.cpu"]);
-    let put_rate = |side| rate_in_table(&text, ["put", side, "32"]);
-    for (name, ratio, _) in goals {
-        assert!(ratio.is_some() || name == "put.32.throughput", "other work leaves {name} reliable");
-        let ratio = ratio.unwrap_or(put_rate("(right)") / put_rate("(left)"));
+    let Some(rows) = rows_of_etcd_twice("compare") else { return };
+    assert_eq!(rows.len(), 13);
+    assert!(rows.iter().flat_map(medians).all(|median| median > 0.0), "{rows:?}");
+    // A thousand clients make too few requests each in so short a window.
+    for row in rows.iter().filter(|row| row["workload"] == "put-64" || row["workload"] == "get-64") {
+        assert!(
+            row["ratio"].is_number() || row["figure"] == "per_second",
+            "other work leaves it reliable: {row}"
+        );
+        let [left, right] = medians(row);
         // The bounds are wide, because the machine may do other work. They catch a figure of the wrong side, unit or
         // process.
-        assert!((0.2..5.0).contains(&ratio), "{name} of etcd to itself: {ratio}");
+        assert!((0.2..5.0).contains(&(right / left)), "etcd to itself: {row}");
     }
 }
 
 #[test]
 fn scale_restarts_a_killed_server_and_has_a_figure_for_each_goal() {
-    let Some(etcd) = tools::etcd() else { return };
-    let program = etcd.etcd.to_str().expect("a path in the build directory");
-    let sides = ["--left", program, "--right", program];
-    let small = ["--keys", "2000", "--idle", "0", "--restarts", "1", "--seconds", "0.5"];
-    let (output, text) = run(&[&["scale"], sides.as_slice(), &small].concat());
-    assert_eq!(output.status.code(), Some(0), "no key is lost, and all requests are answered");
-    let goals = goals(&text);
-    let names: Vec<&str> = goals.iter().map(|(name, ..)| name.as_str()).collect();
-    assert_eq!(names, ["memory", "file", "count", "page", "restart"]);
-    assert!(goals.iter().all(|(_, ratio, _)| ratio.is_none_or(|ratio| ratio > 0.0)));
+    let Some(rows) = rows_of_etcd_twice("scale") else { return };
+    let workloads = Vec::from_iter(rows.iter().map(|row| &row["workload"]));
+    assert_eq!(workloads, ["memory", "memory", "memory", "count", "page", "restart-kill"]);
+    assert!(rows.iter().flat_map(medians).all(|median| median > 0.0), "{rows:?}");
 }
 
-// This runs small numbers in CI. `cargo xtask full compaction` runs the large ones.
-#[test]
-fn puts_beside_a_compaction_have_a_figure_for_each_goal() {
-    let cairn = tools::cairn();
-    let program = cairn.to_str().expect("a path in the build directory");
-    let number = |ci: usize, full: usize| scale::count(ci, full).to_string();
-    let revisions = number(40_000, 1_000_000);
-    let keys = number(4000, 100_000);
-    let rounds = number(1, 3);
-    let seconds = number(5, 20);
-    let sizes = ["--revisions", &revisions, "--keys", &keys, "--rounds", &rounds, "--seconds", &seconds];
-    // The exit status says whether each compaction finished in its window.
-    let (goals, _) = run_row(&[["compaction", "--server", program].as_slice(), &sizes].concat());
-    assert_eq!(names(&goals), ["compaction.p99", "compaction.longest"]);
-}
-
-/// Runs a command that has a row of its own, and prints its goals for the scorecard. Returns them, and the output.
-fn run_row(args: &[&str]) -> (Vec<Goal>, String) {
-    let (output, text) = run(args);
+/// Runs a command that has a row of its own, with the flags for CI or those for `cargo xtask full`, and prints its goals
+/// for the scorecard. Returns them, and the output.
+fn run_row(command: &[&str], in_ci: &str, in_full: &str) -> (Vec<Goal>, String) {
+    let flags = if scale::is_full() { in_full } else { in_ci };
+    let (output, text) = run(&[command, &Vec::from_iter(flags.split_whitespace())].concat());
     assert_eq!(output.status.code(), Some(0), "all requests are answered, and each goal has a figure");
     let goals = goals(&text);
     let of_goals = |line: &&str| goals.iter().any(|(name, ..)| line.split(' ').next() == Some(name.as_str()));
@@ -105,71 +92,60 @@ fn run_row(args: &[&str]) -> (Vec<Goal>, String) {
     (goals, text)
 }
 
-fn names(goals: &[Goal]) -> Vec<&str> {
-    goals.iter().map(|(name, ..)| name.as_str()).collect()
+#[test]
+fn puts_beside_a_compaction_have_a_figure_for_each_goal() {
+    let server = format!("--server={}", tools::cairn().display());
+    // Half of the keys are put twice.
+    let (goals, _) =
+        run_row(&["compaction", &server], "--keys=80000 --rounds=1 --seconds=1", "--keys=2000000");
+    assert_eq!(names(&goals), ["compact.put_max_ms", "compact.p99_multiple"]);
 }
 
 #[test]
 fn guards_are_measured_against_plain_and_each_has_a_figure() {
     let Some(etcd) = tools::etcd() else { return };
-    let left = format!("etcd={}", etcd.etcd.display());
-    let right = format!("cairn={}", tools::cairn().display());
-    let number = |ci: usize, full: usize| scale::count(ci, full).to_string();
-    let rounds = number(1, 5);
-    let seconds = number(1, 3);
-    let keys = number(1000, 10_000);
-    let sides = ["guards", "--left", &left, "--right", &right];
-    let sizes = ["--rounds", &rounds, "--seconds", &seconds, "--warmup", "0.2", "--keys", &keys];
+    let left = format!("--left=etcd={}", etcd.etcd.display());
+    let right = format!("--right=cairn={}", tools::cairn().display());
     // If the client deciphers on the server's CPUs, it takes their time from the server, so use separate CPUs. CI may
     // have only one.
-    let apart = if scale::is_full() { &["--pinned"][..] } else { &[] };
-    let (goals, text) = run_row(&[sides.as_slice(), &sizes, apart].concat());
-    let wanted = ["list.tls", "list.auth", "put.tls", "put.auth"];
-    let wanted: Vec<String> =
-        wanted.iter().flat_map(|guard| ["throughput", "cpu"].map(|what| format!("{guard}.{what}"))).collect();
-    assert_eq!(names(&goals), wanted);
-    for (name, kept, _) in &goals {
-        let kept = kept.unwrap_or_else(|| {
-            let [workload, guard, "throughput"] = name.split('.').collect::<Vec<_>>()[..] else {
-                panic!("{name} has no reliable figure");
-            };
-            rate_in_table(&text, [workload, "cairn", guard])
-                / rate_in_table(&text, [workload, "cairn", "plain"])
-        });
+    let (goals, text) = run_row(&["guards", &left, &right], "--quick --rounds=1 --seconds=1", "--pinned");
+    let workloads = ["list-tls", "put-tls", "list-auth", "put-auth"];
+    let wanted = workloads.map(|name| [format!("{name}.time_multiple"), format!("{name}.cpu_multiple")]);
+    assert_eq!(names(&goals), wanted.concat());
+    let table_rows = text.lines().filter(|line| line.contains("multiple of plain"));
+    for ((name, reliable, _), table_row) in goals.iter().zip(table_rows) {
+        assert!(reliable.is_some() || name.ends_with("time_multiple"), "other work leaves {name} reliable");
+        // The table also shows an unreliable figure. Cairn's follows that of etcd.
+        let multiple = table_row.split_whitespace().filter_map(|word| word.parse::<f64>().ok()).nth(1);
         // The bounds are wide, because the machine may do other work.
-        assert!((0.05..5.0).contains(&kept), "{name} is {kept} of plain");
+        assert!(multiple.is_some_and(|multiple| (0.2..20.0).contains(&multiple)), "{table_row}");
     }
 }
 
 #[test]
 fn three_members_are_measured_and_lose_their_leader() {
     let Some(etcd) = tools::etcd() else { return };
-    let left = format!("etcd={}", etcd.etcd.display());
-    let right = format!("cairn={}", tools::cairn().display());
-    let number = |ci: usize, full: usize| scale::count(ci, full).to_string();
-    let rounds = number(1, 3);
-    let strikes = number(1, 3);
-    let seconds = number(1, 10);
-    let after = number(1, 5);
-    let clients = number(16, 64);
-    let sides = ["cluster", "--left", &left, "--right", &right, "--rounds", &rounds, "--strikes", &strikes];
-    let sizes = ["--seconds", &seconds, "--after", &after, "--clients", &clients, "--connections", &clients];
-    let (goals, _) = run_row(&[sides.as_slice(), &sizes].concat());
-    let wanted = ["throughput", "p99", "kill.gap", "kill.gap-max", "stop.gap", "stop.gap-max"];
-    assert_eq!(names(&goals), wanted.map(|name| format!("cluster.{name}")));
+    let left = format!("--left=etcd={}", etcd.etcd.display());
+    let right = format!("--right=cairn={}", tools::cairn().display());
+    let (goals, _) = run_row(&["cluster", &left, &right], "--rounds=1 --seconds=1", "--rounds=9");
+    let wanted = [
+        "cluster-put-64.per_second",
+        "cluster-put-64.p99_ms",
+        "cluster-put-64.server_cpu_us",
+        "leader-kill.time_ms",
+        "leader-kill.gap_max_ms",
+        "leader-stop.time_ms",
+        "leader-stop.gap_max_ms",
+    ];
+    assert_eq!(names(&goals), wanted);
 }
 
 #[test]
 fn a_follower_that_missed_much_catches_up_under_load() {
-    let cairn = tools::cairn();
-    let program = cairn.to_str().expect("a path in the build directory");
-    let number = |ci: usize, full: usize| scale::count(ci, full).to_string();
-    let mib = number(48, 2048);
-    let seconds = number(1, 20);
-    let in_flight = number(8, 64);
-    let sizes = ["--mib", &mib, "--seconds", &seconds, "--in-flight", &in_flight];
-    let (goals, _) = run_row(&[["catch-up", "--server", program].as_slice(), &sizes].concat());
-    assert_eq!(names(&goals), ["catch-up.memory-mib"]);
+    let server = format!("--server={}", tools::cairn().display());
+    let (goals, text) = run_row(&["catch-up", &server], "--mib=48", "--mib=2048");
+    assert_eq!(names(&goals), ["follower-catchup.memory_growth_mib"]);
+    assert!(!text.contains("the leader changed"));
 }
 
 /// Runs the quick matrix, and checks that each row has a figure of each server, and a plot. Returns the rows.

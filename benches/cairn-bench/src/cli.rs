@@ -9,21 +9,17 @@ use clap::error::ErrorKind;
 use clap::{CommandFactory as _, Parser};
 
 use crate::error::Result;
-use crate::flags::within;
+use crate::flags::{default_to, within};
 use crate::kubernetes::{self, KubernetesArgs};
+use crate::matrix::presets::{self, OneServerArgs, PairArgs};
 use crate::matrix::{self, MatrixArgs};
-use crate::presets::catch_up::{self, CatchUpArgs};
-use crate::presets::cluster::{self, ClusterArgs};
-use crate::presets::compaction::{self, CompactionArgs};
-use crate::presets::compare::{self, CompareArgs};
-use crate::presets::guards::{self, GuardsArgs};
-use crate::presets::scale::{self, ScaleArgs};
-use crate::presets::single::{self, SingleArgs, SingleLoad};
 use crate::request::Operation;
+use crate::single::{self, SingleArgs, SingleLoad};
 
 const NOTES: &str = "\
 The first six commands need a running server. The others start their own, from a
-CMD of the form [NAME=]PROGRAM ARGUMENTS. `kubernetes` can do either.
+CMD of the form [NAME=]PROGRAM ARGUMENTS. `kubernetes` can do either. The
+commands from `compare` to `catch-up` run a few workloads of `matrix --full`.
 
 Examples:
   cairn-bench put --endpoint 127.0.0.1:2379 --seconds 5
@@ -65,17 +61,26 @@ pub(crate) enum BenchCommand {
         args: SingleArgs,
     },
     /// Compare two servers: put, get, serializable get and txn
-    Compare(CompareArgs),
+    Compare(PairArgs),
     /// Compare two large stores: memory, file size, count, restart
-    Scale(ScaleArgs),
+    #[command(mut_arg("rounds", default_to("1")))]
+    Scale(PairArgs),
     /// Put latency with and without a large concurrent compaction
-    Compaction(CompactionArgs),
+    #[command(mut_arg("rounds", default_to("3")))]
+    Compaction(OneServerArgs),
     /// Overhead of TLS and authentication on two servers
-    Guards(GuardsArgs),
+    Guards(PairArgs),
     /// Three members: put throughput and leader failover time
-    Cluster(ClusterArgs),
+    Cluster(PairArgs),
     /// Catch-up of a lagging follower under load
-    CatchUp(CatchUpArgs),
+    #[command(mut_arg("rounds", default_to("1")))]
+    CatchUp {
+        /// MiB that the follower misses
+        #[arg(long, value_name = "N", default_value = "2048", value_parser = within(1..=32_u64 << 10))]
+        mib: u64,
+        #[command(flatten)]
+        args: OneServerArgs,
+    },
     /// All workloads, on one server or on several in turn
     Matrix(MatrixArgs),
     /// A simulated Kubernetes workload, at fixed request rates
@@ -100,12 +105,12 @@ impl BenchCommand {
             Self::Mixed { reads_per_write, args } => {
                 single::run(&args, SingleLoad::Mix { reads_per_write }).await
             }
-            Self::Compare(args) => compare::run(&args).await,
-            Self::Scale(args) => scale::run(&args).await,
-            Self::Compaction(args) => compaction::run(&args).await,
-            Self::Guards(args) => guards::run(&args).await,
-            Self::Cluster(args) => cluster::run(&args).await,
-            Self::CatchUp(args) => catch_up::run(&args).await,
+            Self::Compare(args) => args.run(presets::COMPARE).await,
+            Self::Scale(args) => args.run(presets::SCALE).await,
+            Self::Compaction(args) => args.run(presets::COMPACTION).await,
+            Self::Guards(args) => args.run(presets::GUARDS).await,
+            Self::Cluster(args) => args.run(presets::CLUSTER).await,
+            Self::CatchUp { mib, args } => args.catch_up(mib).await,
             Self::Matrix(args) => matrix::run(&args).await,
             Self::Kubernetes(args) => kubernetes::run(&args).await,
         }
@@ -145,8 +150,8 @@ mod tests {
         let lines = "|putt|put x|put -k|put --kyes 3|put --limit 5|put --keys|put --keys 1 --keys 2|put --json=1\
             |put --key a --cacert b|put --key-bytes 22|put --seconds 0|put --seconds NaN|put --rate 0\
             |put --rate fast|range --limit 0|mixed --reads-per-write 0|get --pid x|compare --rounds 0\
-            |compare --left '|compare --in-flight 64,0|compare --in-flight 1,,2|scale --restarts many\
-            |scale --warmup 1|compaction --rounds 0|guards --in-flight 64,1000|cluster --strikes 0|catch-up --mib 0\
+            |compare --left '|put --in-flight 0|scale --keys many\
+            |scale --warmup 1|compaction --rounds 0|guards --rounds 1,2|catch-up --mib 0\
             |matrix --only lists,putt|matrix --quick --full|matrix --json --markdown";
         let table: Vec<String> = lines.split('|').map(|line| format!("{line:<27} {}", parse(line))).collect();
         expect![[r#"
@@ -170,14 +175,12 @@ mod tests {
             get --pid x                 invalid value 'x' for '--pid <PID>': invalid digit found in string; see cairn-bench get --help
             compare --rounds 0          invalid value '0' for '--rounds <N>': must be 1 to 1000; see cairn-bench compare --help
             compare --left '            invalid value ''' for '--left <CMD>': a quote is open in "'"; see cairn-bench compare --help
-            compare --in-flight 64,0    invalid value '0' for '--in-flight <N>': must be 1 to 100000; see cairn-bench compare --help
-            compare --in-flight 1,,2    invalid value '' for '--in-flight <N>': not a number: cannot parse integer from empty string; see cairn-bench compare --help
-            scale --restarts many       invalid value 'many' for '--restarts <N>': not a number: invalid digit found in string; see cairn-bench scale --help
+            put --in-flight 0           invalid value '0' for '--in-flight <N>': must be 1 to 100000; see cairn-bench put --help
+            scale --keys many           invalid value 'many' for '--keys <N>': not a number: invalid digit found in string; see cairn-bench scale --help
             scale --warmup 1            unexpected argument '--warmup' found; see cairn-bench scale --help
             compaction --rounds 0       invalid value '0' for '--rounds <N>': must be 1 to 1000; see cairn-bench compaction --help
-            guards --in-flight 64,1000  invalid value '64,1000' for '--in-flight <N>': not a number: invalid digit found in string; see cairn-bench guards --help
-            cluster --strikes 0         invalid value '0' for '--strikes <N>': must be 1 to 1000; see cairn-bench cluster --help
-            catch-up --mib 0            invalid value '0' for '--mib <N>': must be 1 to 1048576; see cairn-bench catch-up --help
+            guards --rounds 1,2         invalid value '1,2' for '--rounds <N>': not a number: invalid digit found in string; see cairn-bench guards --help
+            catch-up --mib 0            invalid value '0' for '--mib <N>': must be 1 to 32768; see cairn-bench catch-up --help
             matrix --only lists,putt    invalid value 'lists,putt' for '--only <NAMES>': no group or workload "putt" in cairn-bench matrix --list; see cairn-bench matrix --help
             matrix --quick --full       the argument '--quick' cannot be used with '--full'; see cairn-bench matrix --help
             matrix --json --markdown    the argument '--json' cannot be used with '--markdown'; see cairn-bench matrix --help"#]].assert_eq(&table.join("\n"));
@@ -216,27 +219,16 @@ mod tests {
             Usage: cairn-bench scale [OPTIONS]
 
             Options:
-                  --left <CMD>       The server to compare with [default: etcd]
-                  --right <CMD>      The server under test [default: cairn]
-                  --idle <S>         Idle time before memory is read [default: 120]
-                  --restarts <N>     Restarts after kill -9 [default: 3]
-                  --connections <N>  Maximum HTTP/2 connections [default: 8]
-                  --keys <N>         Number of distinct keys [default: 1000000]
-                  --key-bytes <N>    Key size in bytes [default: 64]
-                  --value-bytes <N>  Value size in bytes [default: 64]
-                  --seconds <S>      Duration of each measurement [default: 5]
-                  --pinned           Run the server on one CPU and the client on another
-                  --dir <DIR>        Where servers keep their data (default: $TMPDIR)
-                  --json             Print one JSON object
-              -h, --help             Print help
-
-            Each server starts in an empty directory. After loading and idling, the command
-            measures memory (RssAnon), the data file (member/snap/db or member/engine.db), a
-            count of all keys, and a page of 500 keys. Then it sends kill -9 at 500 puts per
-            second, and times the restart up to the first linearizable get.
-
-            Goals, relative to the left server: memory 0.25, restart time 0.1, file size
-            1.4, count latency 0.01, page latency 0.1.
+                  --left <CMD>   The server to compare with [default: etcd]
+                  --right <CMD>  The server under test [default: cairn]
+                  --rounds <N>   Rounds per server, alternating [default: 1]
+                  --seconds <S>  Duration of each measurement [default: 5]
+                  --keys <N>     Keys of a large store, if any (default: 1000000)
+                  --quick        Small stores: too small for reliable results
+                  --pinned       Run the server on one CPU and the client on another
+                  --dir <DIR>    Where servers keep their data (default: $TMPDIR)
+                  --json         Print one JSON object
+              -h, --help         Print help
         "#]]
         .assert_eq(&parse("scale --help"));
     }

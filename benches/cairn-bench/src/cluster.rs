@@ -18,8 +18,8 @@ use crate::server::{Server, ServerLauncher, ServerSpec};
 
 /// The usual size of a cluster.
 pub(crate) const MEMBERS: usize = 3;
-pub(crate) const ELECTION_TIMEOUT_MS: u64 = 1000;
-pub(crate) const HEARTBEAT_INTERVAL_MS: u64 = 100;
+const ELECTION_TIMEOUT_MS: u64 = 1000;
+const HEARTBEAT_INTERVAL_MS: u64 = 100;
 /// How long the members may take to agree on a leader after a change.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);

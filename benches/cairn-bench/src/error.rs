@@ -81,19 +81,11 @@ pub(crate) enum BenchError {
     WorkloadTimeout(Duration),
     #[error("the server answered nothing for {} s", .0.as_secs())]
     Stalled(Duration),
-    #[error("no write was acknowledged in {} s before the leader was lost", .0.as_secs())]
-    NoWritesBeforeFailover(Duration),
-    #[error("no write was acknowledged {} s after the leader was lost", .0.as_secs())]
-    NoWritesAfterFailover(Duration),
     #[error("a watcher lacks events {} s after the load", .0.as_secs())]
     MissingEvents(Duration),
-    #[error("the server was not killed under load")]
-    KilledWhileIdle,
 
     #[error("the server gave {found} {unit}, not {expected}")]
     WrongCount { unit: &'static str, found: u64, expected: u64 },
-    #[error("{server} holds {found} of {expected} keys after kill -9")]
-    LostKeys { server: String, found: u64, expected: u64 },
     #[error("a list had {found} bytes, not {expected} or more")]
     ShortList { found: u64, expected: u64 },
     #[error("the list of {0} lacks a key")]

@@ -65,7 +65,7 @@ impl FailoverClients {
     }
 
     /// Returns the time since the last acknowledged write.
-    pub(crate) fn silence(&self) -> Duration {
+    fn silence(&self) -> Duration {
         self.clock.lock().last.elapsed()
     }
 

@@ -2,20 +2,20 @@
 //! What a load yields: latencies, CPU time and failures, and the metrics that follow from them.
 //!
 //! Owns      the metrics of all commands, and their values over several rounds.
-//! Holds     1. a value that could not be measured is NaN;
-//!           2. a metric that lacks its value in one round has no median, so a median always covers all rounds;
-//!           3. an unreliable median is part of no ratio.
+//! Holds     a value that could not be measured is NaN.
 //! Never     sets a goal.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::histogram::LatencyHistogram;
-use crate::table::{Goal, GoalBound, RoundSummary, as_millis};
+use crate::table::{RoundSummary, as_millis};
 use Metric::*;
 
 /// Most distinct reasons of failures to keep. Further ones are counted together.
 const REASONS_MAX: usize = 8;
+/// Above this share of the CPUs, other work makes wall-clock times unreliable.
+const OTHERS_BUSY_MAX: f64 = 0.1;
 
 /// A kind of value. Rates and CPU times count requests, or the events, leases or pairs that a workload is about.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,14 +46,10 @@ pub(crate) enum Metric {
     PeakMemory,
     ClientCpu,
     ClientBusy,
-    P999,
-    Longest,
-    CountP50,
-    PageP50,
-    KillGap,
-    KillGapMax,
-    StopGap,
-    StopGapMax,
+    OthersBusy,
+    GapMax,
+    RateCost,
+    CpuCost,
     Cores,
     Wakeups,
     Written,
@@ -90,12 +86,10 @@ impl Metric {
             PeakMemory => ["peak_anonymous_mib", "peak memory", "MiB"],
             ClientCpu => ["client_cpu_us", "client CPU", "µs"],
             ClientBusy => ["client_busy_percent", "client", "%"],
-            P999 => ["p999_ms", "p99.9", "ms"],
-            Longest => ["longest_ms", "longest", "ms"],
-            CountP50 => ["count_p50_ms", "p50 of counts", "ms"],
-            PageP50 => ["page_p50_ms", "p50 of pages", "ms"],
-            KillGap | KillGapMax => ["kill_gap_ms", "gap after kill -9", "ms"],
-            StopGap | StopGapMax => ["stop_gap_ms", "gap after SIGSTOP", "ms"],
+            OthersBusy => ["others_busy", "share of other work", ""],
+            GapMax => ["gap_max_ms", "longest of all rounds", "ms"],
+            RateCost => ["time_multiple", "multiple of plain time", ""],
+            CpuCost => ["cpu_multiple", "multiple of plain CPU", ""],
             Cores => ["server_cpu_cores", "server CPU", "cores"],
             Wakeups => ["wakeups_per_request", "wake-ups a request", ""],
             Written => ["written_mib", "written", "MiB"],
@@ -107,16 +101,15 @@ impl Metric {
         matches!(self, Rate | Speed | Batch | FloodLists | FloodPuts | FloodLarge)
     }
 
-    /// Returns whether this is a throughput or a latency of a preset's window. Other work on the machine spoils those.
-    fn depends_on_other_work(self) -> bool {
-        matches!(self, Rate | P50 | P99 | P999 | Longest | CountP50 | PageP50)
+    /// Returns whether this is a throughput or a latency of a window. Other work on the machine spoils those.
+    pub(crate) fn depends_on_other_work(self) -> bool {
+        matches!(self, Rate | P50 | P99 | PutP99 | PutMax | Slowdown | RateCost)
     }
 
     /// Summarises the rounds of one server. Where a median would hide a rare event, the worst round takes its place.
     pub(crate) fn summarize(self, rounds: &[f64]) -> Option<RoundSummary> {
         let summary = RoundSummary::new(rounds)?;
-        let takes_worst =
-            matches!(self, Failures | FloodFailures | Elections | PeakMemory | KillGapMax | StopGapMax);
+        let takes_worst = matches!(self, Failures | FloodFailures | Elections | PeakMemory | GapMax);
         Some(if takes_worst { RoundSummary { median: summary.max, ..summary } } else { summary })
     }
 }
@@ -124,12 +117,24 @@ impl Metric {
 /// The values of one round.
 pub(crate) type Metrics = Vec<(Metric, f64)>;
 
+/// Returns the value of a metric in one round, or NaN.
+pub(crate) fn value_of(metrics: &[(Metric, f64)], metric: Metric) -> f64 {
+    metrics.iter().find(|(known, _)| *known == metric).map_or(f64::NAN, |(_, value)| *value)
+}
+
+/// Returns a warning if other work took too large a share of the CPUs in any window.
+pub(crate) fn other_work_warning(shares: impl IntoIterator<Item = f64>) -> Option<String> {
+    let largest = shares.into_iter().fold(0.0, f64::max);
+    let percent = largest * 100.0;
+    (largest > OTHERS_BUSY_MAX).then(|| {
+        format!("WARNING: other work took up to {percent:.0} % of the CPUs: trust CPU time, not throughput and latency")
+    })
+}
+
 /// The values of all rounds of one workload on one server.
 #[derive(Clone, Default)]
 pub(crate) struct MetricRounds {
     values: BTreeMap<Metric, Vec<f64>>,
-    /// Other work has taken too much of the machine during the run.
-    pub is_disturbed: bool,
 }
 
 impl MetricRounds {
@@ -141,52 +146,6 @@ impl MetricRounds {
 
     pub(crate) fn values(&self, metric: Metric) -> &[f64] {
         self.values.get(&metric).map_or(&[], Vec::as_slice)
-    }
-
-    pub(crate) fn summary(&self, metric: Metric) -> Option<RoundSummary> {
-        let values = self.values(metric);
-        let is_complete = values.iter().all(|value| value.is_finite());
-        if is_complete { metric.summarize(values) } else { None }
-    }
-
-    pub(crate) fn median(&self, metric: Metric) -> Option<f64> {
-        Some(self.summary(metric)?.median)
-    }
-
-    pub(crate) fn is_unreliable(&self, metric: Metric) -> bool {
-        let Some(summary) = self.summary(metric) else { return false };
-        summary.is_unreliable() || (self.is_disturbed && metric.depends_on_other_work())
-    }
-
-    /// Returns the ratio of this median to that of `other`, if both are reliable.
-    pub(crate) fn ratio_to(&self, other: &MetricRounds, metric: Metric) -> Option<f64> {
-        if self.is_unreliable(metric) || other.is_unreliable(metric) {
-            return None;
-        }
-        self.unchecked_ratio_to(other, metric)
-    }
-
-    /// Returns a goal for the ratio of this median to that of `other`.
-    pub(crate) fn ratio_goal(
-        &self,
-        other: &MetricRounds,
-        metric: Metric,
-        name: String,
-        bound: GoalBound,
-    ) -> Goal {
-        let value = self.unchecked_ratio_to(other, metric);
-        let has_marked_figure = self.is_unreliable(metric) || other.is_unreliable(metric);
-        Goal { name, value, bound, is_unreliable: value.is_some() && has_marked_figure }
-    }
-
-    fn unchecked_ratio_to(&self, other: &MetricRounds, metric: Metric) -> Option<f64> {
-        Some(self.median(metric)? / other.median(metric)?).filter(|ratio| ratio.is_finite())
-    }
-
-    #[cfg(test)]
-    pub(crate) fn from_values(metrics: impl IntoIterator<Item = Metric>, rounds: &[&[f64]]) -> MetricRounds {
-        let values = metrics.into_iter().zip(rounds.iter().map(|values| values.to_vec())).collect();
-        MetricRounds { values, is_disturbed: false }
     }
 }
 
@@ -218,16 +177,13 @@ impl Measurement {
 
     /// Returns one of [`Measurement::metrics`], if it could be measured.
     pub(crate) fn value(&self, metric: Metric) -> Option<f64> {
-        self.metrics()
-            .into_iter()
-            .find(|(m, value)| *m == metric && value.is_finite())
-            .map(|(_, value)| value)
+        Some(value_of(&self.metrics(), metric)).filter(|value| value.is_finite())
     }
 }
 
-pub(crate) fn latency_metrics(latencies: &LatencyHistogram) -> Metrics {
+fn latency_metrics(latencies: &LatencyHistogram) -> Metrics {
     let quantile = |q| if latencies.count() > 0 { as_millis(latencies.quantile(q)) } else { f64::NAN };
-    [(P50, 0.5), (P99, 0.99), (P999, 0.999), (Longest, 1.0)].map(|(metric, q)| (metric, quantile(q))).into()
+    vec![(P50, quantile(0.5)), (P99, quantile(0.99))]
 }
 
 /// The duration of some work, and the CPU time that was used meanwhile.
@@ -252,6 +208,7 @@ impl ResourceUsage {
             (Cpu, self.server_cpu.map_or(f64::NAN, micros_each)),
             (ClientCpu, micros_each(self.client_cpu)),
             (ClientBusy, self.client_cpu.as_secs_f64() / seconds * 100.0),
+            (OthersBusy, self.others_busy.unwrap_or(f64::NAN)),
         ]
     }
 
@@ -289,21 +246,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_median_whose_rounds_differ_by_more_than_itself_gets_no_ratio_and_no_verdict() {
-        let steady = MetricRounds::from_values([P99], &[&[1.0, 2.0, 4.0]]);
-        let erratic = MetricRounds::from_values([P99], &[&[1.0, 2.0, 4.1]]);
-        assert_eq!(steady.ratio_to(&steady, P99), Some(1.0));
-        assert_eq!([steady.ratio_to(&erratic, P99), erratic.ratio_to(&steady, P99)], [None, None]);
-        let goal = steady.ratio_goal(&erratic, P99, "p99".to_owned(), GoalBound::AtMost(2.0));
-        assert_eq!(goal.to_string(), "p99 † <=2 unreliable");
-        assert!(goal.is_measured() && serde_json::json!(goal)["value"].is_null());
-    }
-
-    #[test]
-    fn other_work_takes_the_ratio_of_a_rate_and_leaves_that_of_cpu_time() {
-        let mut rounds = MetricRounds::from_values([Rate, Cpu], &[&[100.0], &[5.0]]);
-        rounds.is_disturbed = true;
-        assert_eq!([Rate, Cpu].map(|metric| rounds.ratio_to(&rounds, metric)), [None, Some(1.0)]);
+    fn other_work_on_the_machine_is_reported_once_it_disturbs() {
+        assert_eq!(other_work_warning([f64::NAN, 0.07]), None);
+        let warning = other_work_warning([0.07, 0.61, 0.2]).expect("61 % disturb");
+        assert!(warning.starts_with("WARNING: other work took up to 61 % of the CPUs"));
     }
 
     #[test]

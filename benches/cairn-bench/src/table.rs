@@ -1,16 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Text for people: aligned tables, numbers, and goals.
-//!
-//! Owns      the format of a number, a table and a goal.
-//! Never     measures, and never decides what a goal is.
+//! Formats tables, numbers and the median of several rounds for people.
 
 use std::fmt;
 use std::time::Duration;
 
 use cairn_cli::table::{self, Align, WidthUnit};
 use cairn_common::text::grouped;
-use serde::{Serialize, Serializer};
-use serde_json::json;
 
 /// Follows a result that gets no ratio and no verdict.
 pub(crate) const UNRELIABLE_MARK: &str = "†";
@@ -85,7 +80,7 @@ pub(crate) fn marked(figure: String, is_unreliable: bool) -> String {
 }
 
 /// The median of some numbers, with the lowest and the highest.
-#[derive(Clone, Copy, PartialEq, Debug, Serialize)]
+#[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) struct RoundSummary {
     pub median: f64,
     pub min: f64,
@@ -131,77 +126,6 @@ impl RoundSummary {
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Debug)]
-pub(crate) enum GoalBound {
-    AtLeast(f64),
-    AtMost(f64),
-}
-
-/// A result with a target. Printed as `name value target ok|miss`.
-#[derive(Clone, PartialEq, Debug)]
-pub(crate) struct Goal {
-    pub name: String,
-    /// `None` if it could not be measured.
-    pub value: Option<f64>,
-    pub bound: GoalBound,
-    /// The value rests on a marked result. So it is not shown, and the verdict is `unreliable`.
-    pub is_unreliable: bool,
-}
-
-impl Goal {
-    pub(crate) fn is_measured(&self) -> bool {
-        self.value.is_some_and(|value| value.is_finite() && value > 0.0)
-    }
-
-    /// Returns whether the target is met. `None` without a reliable result.
-    pub(crate) fn is_met(&self) -> Option<bool> {
-        if self.is_unreliable || !self.is_measured() {
-            return None;
-        }
-        let value = self.value?;
-        Some(match self.bound {
-            GoalBound::AtLeast(least) => value >= least,
-            GoalBound::AtMost(most) => value <= most,
-        })
-    }
-
-    pub(crate) fn status_word(&self) -> &'static str {
-        match self.is_met() {
-            Some(true) => "ok",
-            None if self.is_unreliable => "unreliable",
-            Some(false) | None => "miss",
-        }
-    }
-
-    pub(crate) fn target(&self) -> String {
-        match self.bound {
-            GoalBound::AtLeast(least) => format!(">={least}"),
-            GoalBound::AtMost(most) => format!("<={most}"),
-        }
-    }
-}
-
-impl Serialize for Goal {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let target = self.target();
-        let status = self.status_word();
-        let value = if self.is_unreliable { None } else { self.value };
-        json!({ "name": self.name, "value": value, "target": target, "verdict": status })
-            .serialize(serializer)
-    }
-}
-
-impl fmt::Display for Goal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let value = match self.value {
-            _ if self.is_unreliable => UNRELIABLE_MARK.to_owned(),
-            Some(value) => format_short(value),
-            None => "unknown".to_owned(),
-        };
-        write!(f, "{} {value} {} {}", self.name, self.target(), self.status_word())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -233,25 +157,5 @@ mod tests {
         assert_eq!(four.median, 2.5);
         assert_eq!(four.format_with_spread(), "2.50 ±60%");
         assert_eq!(RoundSummary::new(&[7.0]).map(RoundSummary::format_with_spread).as_deref(), Some("7.00"));
-    }
-
-    #[test]
-    fn a_goal_is_met_missed_or_without_a_value() {
-        let goal =
-            |value, bound| Goal { name: "put.cpu".into(), value, bound, is_unreliable: false }.to_string();
-        let lines = [
-            goal(Some(2.0), GoalBound::AtLeast(2.0)),
-            goal(Some(0.51), GoalBound::AtMost(0.5)),
-            goal(Some(0.0012), GoalBound::AtMost(0.01)),
-            goal(None, GoalBound::AtMost(0.5)),
-            goal(Some(f64::NAN), GoalBound::AtMost(0.5)),
-        ];
-        expect![[r#"
-            put.cpu 2.00 >=2 ok
-            put.cpu 0.510 <=0.5 miss
-            put.cpu 0.00120 <=0.01 ok
-            put.cpu unknown <=0.5 miss
-            put.cpu NaN <=0.5 miss"#]]
-        .assert_eq(&lines.join("\n"));
     }
 }

@@ -95,6 +95,11 @@ const ALL_FLOODS: &[(Metric, MetricGoal)] = &[
     (FloodFailures, NoGoal),
 ];
 
+/// With TLS or authentication a server keeps at least 85 % of its throughput, and of its requests per CPU second.
+const GUARDED: &[(Metric, MetricGoal)] = &[(Cpu, NoGoal), (RateCost, Limit(1.17)), (CpuCost, Limit(1.17))];
+
+const FAILOVER: &[(Metric, MetricGoal)] = &[(Time, Ratio(1.0)), (GapMax, Ratio(1.0))];
+
 /// Returns the metrics of the steady load beside the flood that has this rate.
 const fn flood_metrics(rate: Metric) -> [(Metric, MetricGoal); 6] {
     [
@@ -151,10 +156,10 @@ pub(crate) static WORKLOADS: &[Workload] = &[
     row(Lists, "list-keys-file", "the same, keys only", &[(Cpu, Ratio(0.15))]),
     row(Lists, "list-page-file", "pages of 500 of these pairs", &[(Cpu, Ratio(0.12))]),
     row(Lists, "list-large", "lists of pairs of 10 KB", &[(Cpu, Ratio(0.25)), (Growth, Limit(64.0))]),
-    row(Guards, "list-tls", "`list` under TLS", &[(Cpu, NoGoal)]),
-    row(Guards, "put-tls", "`put-64` under TLS", &[(Cpu, NoGoal)]),
-    row(Guards, "list-auth", "`list` with authentication", &[(Cpu, NoGoal)]),
-    row(Guards, "put-auth", "`put-64` with authentication", &[(Cpu, NoGoal)]),
+    row(Guards, "list-tls", "`list` under TLS", GUARDED),
+    row(Guards, "put-tls", "`put-64` under TLS", GUARDED),
+    row(Guards, "list-auth", "`list` with authentication", GUARDED),
+    row(Guards, "put-auth", "`put-64` with authentication", GUARDED),
     row(Watches, "watch-idle", "100,000 idle watchers on 100 connections", &[(Bytes, Limit(300.0))]),
     row(
         Watches,
@@ -213,7 +218,7 @@ pub(crate) static WORKLOADS: &[Workload] = &[
         Large,
         "compact",
         "a compaction beside 64 writers",
-        &[(Time, NoGoal), (PutP99, Ratio(0.1)), (PutMax, Limit(5.0))],
+        &[(Time, NoGoal), (PutP99, Ratio(0.1)), (PutMax, Limit(5.0)), (Slowdown, Limit(1.5))],
     ),
     row(Large, "defrag", "a defragmentation beside 64 writers", &[(Time, NoGoal), (PutMax, Limit(10.0))]),
     row(
@@ -241,7 +246,8 @@ pub(crate) static WORKLOADS: &[Workload] = &[
         "a killed follower comes back beside 64 writers",
         &[(Time, NoGoal), (PutP99, Ratio(0.2)), (Growth, Limit(64.0))],
     ),
-    row(Cluster, "leader-kill", "the gap in writes after kill -9 of the leader", &[(Time, Ratio(1.0))]),
+    row(Cluster, "leader-kill", "the gap in writes after kill -9 of the leader", FAILOVER),
+    row(Cluster, "leader-stop", "the same after SIGSTOP, which leaves its connections open", FAILOVER),
     row(Floods, "flood-none", "the steady load of 10,000 nodes, alone", NO_FLOOD),
     row(Floods, "flood-lists", "the same beside 4 lists of 80 MB at a time", &flood_metrics(FloodLists)),
     row(Floods, "flood-puts", "the same beside 2,000 small puts at a time", &flood_metrics(FloodPuts)),

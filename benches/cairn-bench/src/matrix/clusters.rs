@@ -7,6 +7,8 @@
 
 use std::time::Duration;
 
+use rustix::process::Signal;
+
 use super::group_run::{GroupRun, with_memory_growth};
 use super::requests::{CLIENTS, SMALL_SHAPE, during_puts, load_keys, window};
 use crate::cluster::{Cluster, MEMBERS};
@@ -32,9 +34,15 @@ pub(super) async fn cluster(run: &mut GroupRun<'_>) -> Result {
     target.endpoints.pop();
     target.pids.pop();
     let last = (leader + MEMBERS - 1) % MEMBERS;
-    let missed = run.plan.size.pick(1000, 10_000, 2_000_000);
+    let missed = run.plan.missed_puts;
     run.measure("follower-catchup", catch_up(&mut cluster.members[last], &target, missed)).await;
-    run.measure("leader-kill", gap(&mut cluster)).await;
+    if run.includes(&["follower-catchup"]) && cluster.leader().await? != leader {
+        run.results
+            .notes
+            .insert("follower-catchup: the leader changed, so the memory is a follower's".to_owned());
+    }
+    run.measure("leader-kill", gap(&mut cluster, Signal::KILL)).await;
+    run.measure("leader-stop", gap(&mut cluster, Signal::STOP)).await;
     cluster.kill()
 }
 
@@ -46,7 +54,9 @@ async fn catch_up(follower: &mut Server, others: &LoadTarget, missed: u64) -> Re
     with_memory_growth(others, during_puts(others, SMALL_SHAPE, CLIENTS, back)).await
 }
 
-async fn gap(cluster: &mut Cluster) -> Result<Metrics> {
+/// Takes the leader away while clients write, and then brings it back. Measures how long no write was acknowledged.
+async fn gap(cluster: &mut Cluster, signal: Signal) -> Result<Metrics> {
+    cluster.ready().await?;
     let leader = cluster.leader().await?;
     let writers = FailoverClients::start(&cluster.endpoints(), CLIENTS, SMALL_SHAPE);
     // Each client may still get one response that the old leader has committed.
@@ -58,7 +68,19 @@ async fn gap(cluster: &mut Cluster) -> Result<Metrics> {
     };
     writes_go_on().await;
     writers.reset_gap();
-    cluster.members[leader].kill()?;
+    let leader = &mut cluster.members[leader];
+    if signal == Signal::KILL {
+        leader.kill()?;
+    } else {
+        leader.signal(signal)?;
+    }
     writes_go_on().await;
-    Ok(vec![(Metric::Time, as_millis(writers.gap()))])
+    let gap_ms = as_millis(writers.gap());
+    drop(writers);
+    if leader.is_up() {
+        leader.signal(Signal::CONT)?;
+    } else {
+        leader.restart().await?;
+    }
+    Ok(vec![(Metric::Time, gap_ms), (Metric::GapMax, gap_ms)])
 }

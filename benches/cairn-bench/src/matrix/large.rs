@@ -20,7 +20,7 @@ use super::watches::{WatcherSet, watch_prefix};
 use crate::driver::{LoadTarget, StopCondition};
 use crate::error::Result;
 use crate::load::{count_keys, measure_footprint, put_each_key, repeat};
-use crate::measurement::{Metric, Metrics};
+use crate::measurement::{Metric, Metrics, value_of};
 use crate::request::{COMPACT_PATH, DataShape, Operation, encode_frame, full_range};
 use crate::response;
 use crate::server::Server;
@@ -62,7 +62,11 @@ pub(super) async fn large(run: &mut GroupRun<'_>) -> Result {
         let revision = run.prepare(count_keys(target)).await?.revision as i64;
         let compaction =
             time_maintenance(target, pairs, COMPACT_PATH, CompactionRequest { revision, physical: true });
-        let metrics = run.prepare(compaction).await?;
+        let mut metrics = run.prepare(compaction).await?;
+        // The usual latency is measured afterwards, so that its puts add nothing to the compaction's work.
+        let usual = run.prepare(window(target, Operation::Put, pairs, CLIENTS)).await?;
+        let slowdown = value_of(&metrics, Metric::PutP99) / value_of(&usual, Metric::PutP99);
+        metrics.push((Metric::Slowdown, slowdown));
         run.record("compact", &metrics);
         let path = "/etcdserverpb.Maintenance/Defragment";
         run.measure("defrag", time_maintenance(target, pairs, path, DefragmentRequest {})).await;

@@ -17,7 +17,7 @@ use crate::credentials::{ServerCertificate, TlsMode, log_in};
 use crate::driver::{LoadTarget, StopCondition};
 use crate::error::{BenchError, Result};
 use crate::load::repeat;
-use crate::measurement::Metrics;
+use crate::measurement::{Metric, Metrics, value_of};
 use crate::request::{DataShape, Operation, encode_frame, full_range};
 use crate::response;
 
@@ -86,6 +86,11 @@ async fn lists_from_file(run: &mut GroupRun<'_>) -> Result {
 pub(super) async fn guards(run: &mut GroupRun<'_>) -> Result {
     let certificate = ServerCertificate::new(TlsMode::Server)?;
     let pairs = list_shape(run);
+    let (server, target) = run.start().await?;
+    run.prepare(load_keys(&target, pairs)).await?;
+    let plain_lists = run.prepare(measure_ranges(&target, full_range(), pairs.keys, 1)).await?;
+    let plain_puts = run.prepare(window(&target, Operation::Put, SMALL_SHAPE, CLIENTS)).await?;
+    drop(server);
     for (list, put, tls) in [("list-tls", "put-tls", true), ("list-auth", "put-auth", false)] {
         if !run.includes(&[list, put]) {
             continue;
@@ -95,10 +100,20 @@ pub(super) async fn guards(run: &mut GroupRun<'_>) -> Result {
         if !tls {
             target.endpoints = vec![run.prepare(log_in(&server.endpoint)).await?];
         }
-        run.measure(list, measure_ranges(&target, full_range(), pairs.keys, 1)).await;
-        run.measure(put, window(&target, Operation::Put, SMALL_SHAPE, CLIENTS)).await;
+        run.measure(list, with_cost(&plain_lists, measure_ranges(&target, full_range(), pairs.keys, 1)))
+            .await;
+        run.measure(put, with_cost(&plain_puts, window(&target, Operation::Put, SMALL_SHAPE, CLIENTS))).await;
     }
     Ok(())
+}
+
+/// Adds to the metrics of some work its cost, as a multiple of the same work without TLS and authentication.
+async fn with_cost(plain: &Metrics, work: impl Future<Output = Result<Metrics>>) -> Result<Metrics> {
+    let mut guarded = work.await?;
+    let rate_cost = value_of(plain, Metric::Rate) / value_of(&guarded, Metric::Rate);
+    let cpu_cost = value_of(&guarded, Metric::Cpu) / value_of(plain, Metric::Cpu);
+    guarded.extend([(Metric::RateCost, rate_cost), (Metric::CpuCost, cpu_cost)]);
+    Ok(guarded)
 }
 
 /// Measures one request for a range of `keys` keys.

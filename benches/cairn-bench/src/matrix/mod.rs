@@ -18,6 +18,7 @@ mod large;
 mod leases;
 mod lists;
 mod plan;
+pub(crate) mod presets;
 mod report;
 mod requests;
 mod steady;
@@ -29,6 +30,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use crate::error::{ErrorContext as _, Result};
+use crate::server::ServerLauncher;
 use crate::table::TextTable;
 use cairn_cli::progress::ProgressLine;
 use catalog::WorkloadGroup;
@@ -59,8 +61,21 @@ pub(crate) async fn run(args: &MatrixArgs) -> Result<bool> {
     }
     let launcher = &args.run.launcher()?;
     let begin = Instant::now();
-    let progress = &ProgressLine::default();
     check_page_path(args)?;
+    let sides = measure_plan(plan, launcher).await?;
+    let report = MatrixReport::new(plan, launcher, &sides, begin.elapsed());
+    if args.run.json {
+        println!("{:#}", report.json());
+    } else {
+        print!("{}", if args.markdown { report.markdown() } else { report.text() });
+    }
+    write_page(args, &html::page(&report))?;
+    Ok(report.failures.is_empty())
+}
+
+/// Returns the results of each server.
+async fn measure_plan(plan: &MatrixPlan, launcher: &ServerLauncher) -> Result<Vec<ServerResults>> {
+    let progress = &ProgressLine::default();
     let mut sides: Vec<ServerResults> = plan.sides.iter().map(|_| ServerResults::default()).collect();
     let mut stores: Vec<Option<LargeStore>> = plan.sides.iter().map(|_| None).collect();
     let mut groups: Vec<WorkloadGroup> = plan.workloads.iter().map(|workload| workload.group).collect();
@@ -84,14 +99,7 @@ pub(crate) async fn run(args: &MatrixArgs) -> Result<bool> {
         }
     }
     progress.clear();
-    let report = MatrixReport::new(plan, launcher, &sides, begin.elapsed());
-    if args.run.json {
-        println!("{:#}", report.json());
-    } else {
-        print!("{}", if args.markdown { report.markdown() } else { report.text() });
-    }
-    write_page(args, &html::page(&report))?;
-    Ok(report.failures.is_empty())
+    Ok(sides)
 }
 
 async fn measure(group: WorkloadGroup, run: &mut GroupRun<'_>, store: &mut Option<LargeStore>) -> Result {

@@ -4,6 +4,7 @@
 //! Owns      the three sizes of a run, and the defaults of each.
 //! Never     knows the sizes of a workload's data.
 
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -28,6 +29,8 @@ The group `kubernetes` runs only if --only names it. It keeps a store of 4 GB
 for each server, and takes about 20 minutes.
 
 With its defaults a run takes about 13 minutes. --quick and --full change them.";
+
+pub(super) const LARGE_KEYS: RangeInclusive<u64> = 1000..=1 << 32;
 
 #[derive(Args)]
 #[command(after_help = NOTES)]
@@ -57,7 +60,7 @@ pub(crate) struct MatrixArgs {
     #[arg(long, value_name = "S", value_parser = seconds_from(WINDOW_MIN))]
     seconds: Option<Duration>,
     /// Keys of the group `large` (default: 100000)
-    #[arg(long, value_name = "N", value_parser = within(1000..=1_u64 << 32))]
+    #[arg(long, value_name = "N", value_parser = within(LARGE_KEYS))]
     keys: Option<u64>,
     /// Duration of a flood (overload) test (default: 10)
     #[arg(long, value_name = "S", value_parser = seconds_from(WINDOW_MIN))]
@@ -91,42 +94,42 @@ impl From<&MatrixArgs> for MatrixPlan {
             (_, true) => RunSize::Full,
             _ => RunSize::Usual,
         };
+        let workloads = args.only.clone().unwrap_or_else(|| {
+            WORKLOADS
+                .iter()
+                .filter(|workload| args.list || workload.group != WorkloadGroup::Kubernetes)
+                .collect()
+        });
+        let defaults = MatrixPlan::new(sides_of(&args.vs, &args.server), workloads, size);
         MatrixPlan {
-            sides: sides_of(args),
-            workloads: args.only.clone().unwrap_or_else(|| {
-                WORKLOADS
-                    .iter()
-                    .filter(|workload| args.list || workload.group != WorkloadGroup::Kubernetes)
-                    .collect()
-            }),
-            size,
-            rounds: args.rounds.unwrap_or(size.pick(1, 5, 5)),
-            length: args.seconds.unwrap_or(Duration::from_millis(size.pick(100, 250, 10_000))),
-            keys: args.keys.unwrap_or(size.pick(2000, 100_000, 1_000_000)),
+            rounds: args.rounds.unwrap_or(defaults.rounds),
+            length: args.seconds.unwrap_or(defaults.length),
+            keys: args.keys.unwrap_or(defaults.keys),
             floods: FloodPlan {
-                rounds: args.rounds.unwrap_or(1),
-                length: args.flood_seconds.unwrap_or(Duration::from_millis(size.pick(200, 10_000, 10_000))),
-                store_mib: args.flood_mib.unwrap_or(size.pick(4, 256, 4096)),
+                rounds: args.rounds.unwrap_or(defaults.floods.rounds),
+                length: args.flood_seconds.unwrap_or(defaults.floods.length),
+                store_mib: args.flood_mib.unwrap_or(defaults.floods.store_mib),
             },
             kubernetes: KubernetesPlan {
-                length: args.kube_seconds.unwrap_or(Duration::from_millis(size.pick(400, 10_000, 60_000))),
-                objects: args.kube_objects.unwrap_or(size.pick(1000, 1_000_000, 1_000_000)),
+                length: args.kube_seconds.unwrap_or(defaults.kubernetes.length),
+                objects: args.kube_objects.unwrap_or(defaults.kubernetes.objects),
                 samples: args.kube_samples,
             },
+            ..defaults
         }
     }
 }
 
 /// Returns the servers, each with a name of its own.
-fn sides_of(args: &MatrixArgs) -> Vec<ServerSpec> {
+pub(super) fn sides_of(others: &[ServerSpec], server: &ServerSpec) -> Vec<ServerSpec> {
     let mut sides: Vec<ServerSpec> = Vec::new();
-    for (number, mut other) in (1..).zip(args.vs.clone()) {
-        if sides.iter().chain([&args.server]).any(|side| side.name == other.name) {
+    for (number, mut other) in (1..).zip(others.to_vec()) {
+        if sides.iter().chain([server]).any(|side| side.name == other.name) {
             other.name += &if number == 1 { " (vs)".to_owned() } else { format!(" (vs {number})") };
         }
         sides.push(other);
     }
-    sides.push(args.server.clone());
+    sides.push(server.clone());
     sides
 }
 
@@ -140,11 +143,39 @@ pub(super) struct MatrixPlan {
     pub length: Duration,
     /// The number of keys in the large store.
     pub keys: u64,
+    /// The puts of 1 KiB that a follower misses.
+    pub missed_puts: u64,
+    /// The kernel counts CPU time in ticks of 10 ms, so other work can only be told in long windows.
+    pub watches_other_work: bool,
     pub floods: FloodPlan,
     pub kubernetes: KubernetesPlan,
 }
 
 impl MatrixPlan {
+    /// Returns a plan with the defaults of its size.
+    pub(super) fn new(sides: Vec<ServerSpec>, workloads: Workloads, size: RunSize) -> MatrixPlan {
+        MatrixPlan {
+            sides,
+            workloads,
+            size,
+            rounds: size.pick(1, 5, 5),
+            length: Duration::from_millis(size.pick(100, 250, 10_000)),
+            keys: size.pick(2000, 100_000, 1_000_000),
+            missed_puts: size.pick(1000, 10_000, 2_000_000),
+            watches_other_work: false,
+            floods: FloodPlan {
+                rounds: 1,
+                length: Duration::from_millis(size.pick(200, 10_000, 10_000)),
+                store_mib: size.pick(4, 256, 4096),
+            },
+            kubernetes: KubernetesPlan {
+                length: Duration::from_millis(size.pick(400, 10_000, 60_000)),
+                objects: size.pick(1000, 1_000_000, 1_000_000),
+                samples: None,
+            },
+        }
+    }
+
     pub(crate) fn rounds_of(&self, group: WorkloadGroup) -> usize {
         match group {
             // Sizes on disk hardly vary, and take long to reach.
@@ -187,5 +218,17 @@ impl RunSize {
             RunSize::Usual => usual,
             RunSize::Full => full,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_servers_of_one_name_get_different_names() {
+        let [other, server] = ["/a/etcd", "/b/etcd --x"].map(|text| text.parse().expect("a program"));
+        let names = Vec::from_iter(sides_of(&[other], &server).into_iter().map(|side| side.name));
+        assert_eq!(names, ["etcd (vs)", "etcd"]);
     }
 }

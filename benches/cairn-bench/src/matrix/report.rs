@@ -13,10 +13,12 @@ use serde_json::{Value, json};
 use super::catalog::{MetricGoal, Workload, WorkloadGroup};
 use super::group_run::ServerResults;
 use super::plan::MatrixPlan;
-use crate::measurement::Metric;
+use crate::measurement::{Metric, other_work_warning};
 use crate::process::describe_machine;
 use crate::server::ServerLauncher;
-use crate::table::{RoundSummary, TextTable, UNRELIABLE_MARK, format_or_dash, format_whole, marked};
+use crate::table::{
+    RoundSummary, TextTable, UNRELIABLE_MARK, format_or_dash, format_short, format_whole, marked,
+};
 
 pub(super) struct MatrixReport<'a> {
     pub servers: Vec<&'a str>,
@@ -33,6 +35,8 @@ pub(super) struct ReportRow<'a> {
     goal: MetricGoal,
     /// The rounds of each server.
     pub rounds: Vec<&'a [f64]>,
+    /// Other work has taken too much of the machine during the run.
+    is_disturbed: bool,
 }
 
 impl ReportRow<'_> {
@@ -48,7 +52,8 @@ impl ReportRow<'_> {
     }
 
     pub(crate) fn is_unreliable(&self, rounds: &[f64]) -> bool {
-        self.metric.summarize(rounds).is_some_and(RoundSummary::is_unreliable)
+        let Some(summary) = self.metric.summarize(rounds) else { return false };
+        summary.is_unreliable() || (self.is_disturbed && self.metric.depends_on_other_work())
     }
 
     fn has_unreliable_median(&self) -> bool {
@@ -89,6 +94,30 @@ impl ReportRow<'_> {
         }
     }
 
+    /// Returns the value that the goal bounds, reliable or not, and the bound. A ratio needs two servers.
+    fn goal_value(&self) -> Option<(Option<f64>, f64)> {
+        let (value, bound) = match (self.goal, &self.medians()[..]) {
+            (MetricGoal::Ratio(bound), [other, .., own]) => {
+                (own.zip(*other).map(|(own, other)| own / other), bound)
+            }
+            (MetricGoal::Limit(most), [.., own]) => (*own, most),
+            _ => return None,
+        };
+        Some((value.filter(|value| value.is_finite()), bound))
+    }
+
+    /// Returns the goal as `name value target ok|miss`, which the scorecard of `cargo xtask full` reads.
+    fn goal_line(&self) -> Option<String> {
+        let (value, bound) = self.goal_value()?;
+        let (value, verdict) = match (value, self.met()) {
+            (None, _) => ("unknown".to_owned(), "miss"),
+            (Some(_), None) => (UNRELIABLE_MARK.to_owned(), "unreliable"),
+            (Some(value), Some(is_met)) => (format_short(value), if is_met { "ok" } else { "miss" }),
+        };
+        let relation = if self.metric.more_is_better() { ">=" } else { "<=" };
+        Some(format!("{}.{} {value} {relation}{bound} {verdict}", self.workload.name, self.metric.names()[0]))
+    }
+
     fn is_behind(&self) -> bool {
         matches!(self.reliable_medians()[..], [Some(other), .., Some(own)] if !self.satisfies(own, other))
     }
@@ -111,12 +140,16 @@ impl<'a> MatrixReport<'a> {
         let mut rows = Vec::new();
         let mut failures = Vec::new();
         let mut versions = Vec::new();
+        let all_rounds = sides.iter().flat_map(|side| side.rounds.values());
+        let others_busy = all_rounds.flat_map(|rounds| rounds.values(Metric::OthersBusy)).copied();
+        let other_work = if plan.watches_other_work { other_work_warning(others_busy) } else { None };
+        let is_disturbed = other_work.is_some();
         for &workload in &plan.workloads {
             for &(metric, goal) in workload.metrics {
                 let rounds = sides.iter().map(|side| {
                     side.rounds.get(workload.name).map_or(&[][..], |rounds| rounds.values(metric))
                 });
-                rows.push(ReportRow { workload, metric, goal, rounds: rounds.collect() });
+                rows.push(ReportRow { workload, metric, goal, rounds: rounds.collect(), is_disturbed });
             }
         }
         for (name, side) in servers.iter().zip(sides) {
@@ -160,8 +193,13 @@ impl<'a> MatrixReport<'a> {
         for (name, side) in servers.iter().zip(sides) {
             setting.extend(side.notes.iter().map(|note| format!("{name} in {note}")));
         }
+        setting.extend(other_work);
         if rows.iter().any(ReportRow::has_unreliable_median) {
-            setting.push(format!("{UNRELIABLE_MARK} A round differs by more than the median. No ratio or verdict rests on such a figure."));
+            let or_disturbed = if is_disturbed { ", or other work disturbed it" } else { "" };
+            setting.push(format!(
+                "{UNRELIABLE_MARK} A round differs by more than the median{or_disturbed}. No ratio or verdict rests on \
+                 such a figure."
+            ));
         }
         setting.extend(launcher.tmpfs_warning().map(str::to_owned));
         MatrixReport { servers, setting, rows, failures }
@@ -180,6 +218,14 @@ impl<'a> MatrixReport<'a> {
             }
             _ => met,
         }
+    }
+
+    pub(super) fn goal_lines(&self) -> String {
+        lines("", &Vec::from_iter(self.rows.iter().filter_map(ReportRow::goal_line)))
+    }
+
+    pub(super) fn has_measured_all_goals(&self) -> bool {
+        self.rows.iter().filter_map(ReportRow::goal_value).all(|(value, _)| value.is_some())
     }
 
     fn table(&self, title: fn(&Workload) -> String) -> TextTable {
@@ -248,10 +294,33 @@ mod tests {
     use expect_test::expect;
 
     #[test]
+    fn a_goal_is_met_missed_unknown_or_spoilt_by_other_work() {
+        let workload = select("put-64").expect("it exists")[0];
+        let lines = |own: &[f64], is_disturbed| {
+            let rounds = vec![&[10.0], own];
+            let row =
+                |&(metric, goal)| ReportRow { workload, metric, goal, rounds: rounds.clone(), is_disturbed };
+            let rows = workload.metrics.iter().map(row).collect();
+            let report = MatrixReport { servers: vec!["a", "b"], setting: vec![], rows, failures: vec![] };
+            assert_eq!(report.has_measured_all_goals(), !own.is_empty());
+            report.goal_lines()
+        };
+        expect![[r#"
+            put-64.per_second 3.00 >=3 ok
+            put-64.server_cpu_us 3.00 <=0.15 miss
+            put-64.per_second † >=3 unreliable
+            put-64.server_cpu_us 0.100 <=0.15 ok
+            put-64.per_second unknown >=3 miss
+            put-64.server_cpu_us unknown <=0.15 miss
+        "#]]
+        .assert_eq(&[lines(&[30.0], false), lines(&[1.0], true), lines(&[], false)].concat());
+    }
+
+    #[test]
     fn one_election_in_any_round_misses_the_goal() {
         let workload = select("flood-all").expect("it exists")[0];
         let (metric, goal) = workload.metrics[1];
-        let row = ReportRow { workload, metric, goal, rounds: vec![&[0.0, 1.0, 0.0]] };
+        let row = ReportRow { workload, metric, goal, rounds: vec![&[0.0, 1.0, 0.0]], is_disturbed: false };
         assert_eq!([row.label(), row.goal_text(), row.status()], ["elections", "≤ 0", "miss"]);
     }
 
@@ -262,7 +331,7 @@ mod tests {
         let steady: &[f64] = &[10.0];
         let erratic: &[f64] = &[1.0, 2.0, 9.0];
         for rounds in [vec![steady, erratic], vec![erratic, steady]] {
-            let row = ReportRow { workload, metric, goal, rounds };
+            let row = ReportRow { workload, metric, goal, rounds, is_disturbed: false };
             assert_eq!(row.ratio(), None);
             assert_eq!(row.status(), "");
         }
@@ -272,7 +341,13 @@ mod tests {
     fn a_server_between_the_first_and_the_last_changes_no_ratio() {
         let workload = select("put-64").expect("it exists")[0];
         let (metric, goal) = workload.metrics[0];
-        let row = ReportRow { workload, metric, goal, rounds: vec![&[10.0], &[1.0, 50.0, 200.0], &[40.0]] };
+        let row = ReportRow {
+            workload,
+            metric,
+            goal,
+            rounds: vec![&[10.0], &[1.0, 50.0, 200.0], &[40.0]],
+            is_disturbed: false,
+        };
         assert_eq!(row.ratio(), Some(4.0));
         assert_eq!(row.status(), "ok");
     }
@@ -289,6 +364,7 @@ mod tests {
             metric,
             goal,
             rounds: Vec::from(rounds),
+            is_disturbed: false,
         };
         let rows = metrics.zip(rounds).map(row).collect();
         let failures = vec!["a failed in list-8: refused".to_owned()];

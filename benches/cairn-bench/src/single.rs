@@ -1,19 +1,20 @@
 // SPDX-License-Identifier: Apache-2.0
-//! One load against a server that already runs.
+//! The commands that put one load on a running server: put, get, get-serializable, txn, range and mixed.
 //!
-//! Owns      the commands put, get, get-serializable, txn, range and mixed.
-//! Never     starts or ends a server.
+//! A failed request does not end the load. It is reported with its reason, and sets the exit code.
 
+use std::time::Duration;
+
+use cairn_cli::progress::ProgressLine;
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::PresetRun;
-use crate::driver::{LoadTarget, StopCondition};
+use crate::driver::{LoadMode, LoadTarget, StopCondition};
 use crate::error::Result;
-use crate::flags::{IN_FLIGHT, LoadArgs, WarmupArgs, within};
+use crate::flags::{WINDOW_MIN, WarmupArgs, seconds_from, within};
 use crate::histogram::LatencyHistogram;
-use crate::measurement::{Measurement, Metric};
-use crate::request::{DataShape, Operation};
+use crate::measurement::{FailureCounts, Measurement, Metric, other_work_warning};
+use crate::request::{DataShape, KEY_BYTES_MAX, KEY_BYTES_MIN, Operation};
 use crate::running::RunningServerArgs;
 use crate::table::{TextTable, as_millis, format_or_dash, format_short, format_whole};
 use crate::{load, process};
@@ -33,13 +34,26 @@ pub(crate) struct SingleArgs {
     #[command(flatten)]
     servers: RunningServerArgs,
     /// Total concurrent requests
-    #[arg(long, value_name = "N", default_value = "64", value_parser = within(IN_FLIGHT))]
+    #[arg(long, value_name = "N", default_value = "64", value_parser = within(1..=100_000_usize))]
     in_flight: usize,
     /// Requests per second (default: no limit)
     #[arg(long, value_name = "N", value_parser = within(0.01..=1e7_f64))]
     rate: Option<f64>,
-    #[command(flatten)]
-    load: LoadArgs,
+    /// Maximum HTTP/2 connections
+    #[arg(long, value_name = "N", default_value = "8", value_parser = within(1..=10_000_usize))]
+    connections: usize,
+    /// Number of distinct keys
+    #[arg(long, value_name = "N", default_value = "100000", value_parser = within(1..=1_u64 << 40))]
+    keys: u64,
+    /// Key size in bytes
+    #[arg(long, value_name = "N", default_value = "32", value_parser = within(KEY_BYTES_MIN..=KEY_BYTES_MAX))]
+    key_bytes: usize,
+    /// Value size in bytes
+    #[arg(long, value_name = "N", default_value = "256", value_parser = within(0..=64_usize << 20))]
+    value_bytes: usize,
+    /// Duration of each measurement
+    #[arg(long, value_name = "S", default_value = "10", value_parser = seconds_from(WINDOW_MIN))]
+    seconds: Duration,
     #[command(flatten)]
     warmup: WarmupArgs,
     /// Preload: put each key once first
@@ -95,22 +109,41 @@ impl SingleLoad {
 
 pub(crate) async fn run(args: &SingleArgs, load: SingleLoad) -> Result<bool> {
     let endpoints = args.servers.endpoints()?;
-    let mut run = PresetRun::new(&args.load, args.warmup.length);
     let pid = args.pid.or_else(|| process::find_listener(endpoints.first()?.port()));
-    let mut target = LoadTarget { endpoints, pids: Vec::from_iter(pid), ..run.target([]) };
+    let progress = ProgressLine::default();
+    let mut target = LoadTarget {
+        endpoints,
+        pids: Vec::from_iter(pid),
+        warmup: args.warmup.length,
+        length: args.seconds,
+        connections: Some(args.connections),
+        rate: None,
+        mode: LoadMode::Supervised(progress.clone()),
+    };
+    let shape = DataShape::new(args.keys, args.key_bytes, args.value_bytes);
+    let mut failures = FailureCounts::default();
     if args.fill {
-        run.step("load").fill(&target, args.load.shape(), args.in_flight).await?;
+        progress.stage("load: ");
+        let filled = Box::pin(load::put_each_key(&target, shape, args.in_flight)).await?;
+        failures.merge(&filled.failures);
     }
     target.rate = args.rate;
-    let measurement =
-        run.step(load.name()).measure(load.run(&target, args.load.shape(), args.in_flight)).await?;
-    run.progress.clear();
+    progress.stage(format!("{}: ", load.name()));
+    let measurement = Box::pin(load.run(&target, shape, args.in_flight)).await?;
+    failures.merge(&measurement.failures);
+    progress.clear();
     if args.json {
-        println!("{:#}", to_json(args, load, &measurement, &run, &target));
+        println!("{:#}", to_json(args, load, &measurement, &failures, &target));
     } else {
-        run.print_table(&to_text(load, args.in_flight, &measurement));
+        if let Some(warning) = other_work_warning(measurement.usage.others_busy) {
+            println!("{warning}");
+        }
+        print!("{}", to_text(load, args.in_flight, &measurement));
+        for (reason, count) in &failures.reasons {
+            println!("failed {}: {reason}", format_whole(*count as f64));
+        }
     }
-    Ok(run.failures.count == 0)
+    Ok(failures.count == 0)
 }
 
 fn to_text(load: SingleLoad, in_flight: usize, measurement: &Measurement) -> String {
@@ -148,7 +181,7 @@ fn to_json(
     args: &SingleArgs,
     load: SingleLoad,
     measurement: &Measurement,
-    run: &PresetRun<'_>,
+    failures: &FailureCounts,
     target: &LoadTarget,
 ) -> Value {
     let seconds = measurement.usage.elapsed.as_secs_f64();
@@ -163,11 +196,11 @@ fn to_json(
     json!({
         "workload": load.name(),
         "endpoints": target.endpoints.iter().map(ToString::to_string).collect::<Value>(),
-        "connections": args.load.connections.min(args.in_flight),
+        "connections": args.connections.min(args.in_flight),
         "in_flight": args.in_flight,
-        "keys": args.load.keys,
-        "key_bytes": args.load.key_bytes,
-        "value_bytes": args.load.value_bytes,
+        "keys": args.keys,
+        "key_bytes": args.key_bytes,
+        "value_bytes": args.value_bytes,
         "rate": args.rate,
         "seconds": seconds,
         "answered": measurement.steps,
@@ -177,9 +210,9 @@ fn to_json(
         "server_cpu_us": measurement.value(Metric::Cpu),
         "client_cpu_us": measurement.value(Metric::ClientCpu),
         "unsent": measurement.unsent,
-        "others_busy": run.others_busy,
-        "failed": run.failures.count,
-        "failures": run.failures.reasons,
+        "others_busy": measurement.usage.others_busy,
+        "failed": failures.count,
+        "failures": failures.reasons,
     })
 }
 
@@ -187,7 +220,6 @@ fn to_json(
 mod tests {
     use super::*;
     use expect_test::expect;
-    use std::time::Duration;
 
     /// Returns the text of a mixed load with this many puts and as many gets.
     fn mixed_text(each: u64) -> String {
