@@ -53,13 +53,7 @@ impl Fence {
     pub(super) async fn raise(&mut self, source: &Client, id: u64) -> Outcome {
         let alarm_ids = corrupt_ids(source).await?;
         self.in_use = true;
-        match self.activate(source, id, &alarm_ids).await {
-            // Cairn 0.2.0 takes only the ids of its members.
-            Err(failure) if failure.is(errors::MEMBER_NOT_FOUND) => {
-                self.activate(source, lowest_member_id(source).await?, &alarm_ids).await?;
-            }
-            other => other?,
-        }
+        self.activate(source, id, &alarm_ids).await?;
         check(source).await
     }
 
