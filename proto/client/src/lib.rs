@@ -15,7 +15,6 @@ pub mod queue;
 pub mod race;
 
 mod auth;
-mod backoff;
 mod channel;
 mod client;
 mod cluster_id;
@@ -41,9 +40,7 @@ mod watcher;
 pub use channel::Channel;
 pub use client::{Client, ClientBuilder};
 pub use lock::Lock;
-pub use retry::outdated_stream_token;
 pub use session::{LeaseSession, SessionEnd};
-pub use tls_dialer::TlsDialer;
 pub use transaction::{Condition, Transaction};
 pub use watcher::ResumingWatcher;
 
@@ -51,11 +48,12 @@ pub use watcher::ResumingWatcher;
 #[doc(hidden)]
 pub use {
     auth::Credentials,
-    backoff::Backoff,
     connection::{Connection, ConnectionOptions},
     dialer::{Dialer, EndpointEvent, Io, open_socket},
     endpoint::{Endpoint, EndpointAddress},
     error::TransportError,
     observer::ElectionObserver,
+    retry::{Backoff, outdated_stream_token},
     session::{renew_lease, wait_for_renewal},
+    tls_dialer::TlsDialer,
 };

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What may be done about a failed call.
+//! What may be done about a failed call, and how long to wait before it.
 //!
 //! Owns      which requests need a leader, and which errors prove that nothing was executed.
 //! Holds     a method without a policy is a write.
-//! Never     sends or waits.
 
+use backon::{BackoffBuilder as _, ExponentialBackoff, ExponentialBuilder};
 use bytes::Bytes;
 use cairn_proto::{
     errors::{self, WireError},
@@ -13,6 +13,8 @@ use cairn_proto::{
     policy::{Repeat, Rpc},
 };
 use prost::Message;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
 /// The flag and the length in front of each gRPC message.
@@ -107,6 +109,40 @@ pub fn outdated_stream_token(cancel_reason: &str) -> Option<Status> {
 
 pub(crate) fn to_status(error: WireError) -> Status {
     Status::new(Code::from(error.code as i32), error.text)
+}
+
+/// Jitter makes each pause up to twice as long.
+const PAUSE_MIN: Duration = Duration::from_millis(25);
+const PAUSE_MAX: Duration = Duration::from_millis(400);
+
+/// The backoff for one series of consecutive failures. Pauses grow and have jitter, so clients that failed together do
+/// not come back together.
+#[derive(Debug)]
+pub struct Backoff {
+    pauses: ExponentialBackoff,
+    timeout: Duration,
+    first_failure: Option<Instant>,
+}
+
+impl Backoff {
+    /// Allows attempts for `timeout` after the first failure.
+    pub fn new(timeout: Duration) -> Backoff {
+        let builder = ExponentialBuilder::new().with_min_delay(PAUSE_MIN).with_max_delay(PAUSE_MAX);
+        Backoff { pauses: builder.with_jitter().without_max_times().build(), timeout, first_failure: None }
+    }
+
+    /// Pauses after a failure. Returns false at once if the time for attempts is over.
+    pub async fn wait(&mut self) -> bool {
+        let goes_on = self.first_failure.get_or_insert_with(Instant::now).elapsed() < self.timeout;
+        if goes_on {
+            sleep(self.next_pause()).await;
+        }
+        goes_on
+    }
+
+    pub(crate) fn next_pause(&mut self) -> Duration {
+        self.pauses.next().unwrap_or(PAUSE_MAX)
+    }
 }
 
 #[cfg(test)]

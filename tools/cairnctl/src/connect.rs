@@ -6,7 +6,6 @@
 //! Never     chooses the member for a call.
 
 mod client;
-mod dialer;
 pub(crate) mod srv;
 mod tls;
 
@@ -16,10 +15,10 @@ pub(crate) use client::Client;
 use crate::{
     failure::{Failure, FailureCode, Outcome},
     flags::FlagValues,
+    print,
     program::stands_in,
-    prompt,
 };
-use cairn_client::{Channel, ConnectionOptions, Credentials, TlsDialer, TransportError, race};
+use cairn_client::{Channel, ConnectionOptions, Credentials, EndpointEvent, TlsDialer, TransportError, race};
 use cairn_proto::{errors, etcdserverpb::AuthenticateRequest};
 use client::CallLimits;
 use http_body_util::{BodyExt as _, Full, Limited};
@@ -30,6 +29,7 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use std::{sync::Arc, time::Duration};
+use tls::TlsCredentials;
 use tokio::time::timeout;
 
 /// The lowest key that can exist.
@@ -72,7 +72,7 @@ impl Connector {
     pub(crate) fn new(values: &FlagValues) -> Outcome<Connector> {
         let endpoints = Endpoint::list(values.text("endpoints"));
         let limits = limits(values)?;
-        let dialer = Arc::new(dialer::from_flags(values, &endpoints)?);
+        let dialer = Arc::new(dialer_from_flags(values, &endpoints)?);
         Ok(Connector {
             endpoints,
             dialer,
@@ -243,7 +243,7 @@ fn options(values: &FlagValues) -> ConnectionOptions {
     let unless_zero = |name: &str| Some(values.duration(name)).filter(|time| !time.is_zero());
     let mut options = ConnectionOptions::default();
     options.dial_timeout = unless_zero("dial-timeout").unwrap_or(LONG_CALL_TIMEOUT);
-    if dialer::step_timeout(values).is_some() {
+    if step_timeout(values).is_some() {
         // The dialer limits the socket and TLS one by one.
         options.dial_timeout *= 2;
     }
@@ -268,7 +268,44 @@ fn credentials(values: &FlagValues) -> Outcome<Credentials> {
     } else if let Some((name, password)) = user.split_once(':') {
         (name, password.to_owned())
     } else {
-        (user, prompt::password("Password: ")?)
+        (user, print::ask_password("Password: ")?)
     };
     Ok(Credentials::Password { user: name.to_owned(), password })
+}
+
+/// Returns the time for the socket, and again for TLS: over a far link both together may need more than the default of
+/// `--dial-timeout`. `None` if the user has set that flag, which then limits their sum.
+fn step_timeout(values: &FlagValues) -> Option<Duration> {
+    (!values.is_set("dial-timeout")).then(|| values.duration("dial-timeout"))
+}
+
+/// Returns the dialer of a command. Each new connection uses the certificates that are in the files then.
+///
+/// # Errors
+/// If a certificate file cannot be used.
+fn dialer_from_flags(values: &FlagValues, endpoints: &[Endpoint]) -> Outcome<TlsDialer> {
+    let server_name =
+        if values.switch("insecure-discovery") { None } else { values.explicit("discovery-srv") };
+    let tls_by_default = !values.switch("insecure-transport")
+        || values.switch("insecure-skip-tls-verify")
+        || server_name.is_some()
+        || ["cert", "key", "cacert"].iter().any(|name| values.is_set(name));
+    let needs_tls = tls_by_default || endpoints.iter().any(|endpoint| endpoint.uses_tls(false));
+    let credentials = if needs_tls { Some(TlsCredentials::load(values)?) } else { None };
+    Ok(TlsDialer {
+        tls: credentials.map(|credentials| Box::new(move || credentials.current()) as _),
+        requires_tls: false,
+        tls_by_default,
+        server_name,
+        step_timeout: step_timeout(values),
+        reporter: values.switch("debug").then_some(print_event),
+    })
+}
+
+fn print_event(endpoint: &Endpoint, event: EndpointEvent<'_>) {
+    match event {
+        EndpointEvent::Connected => eprintln!("connected to {endpoint}"),
+        EndpointEvent::Failed(cause) => eprintln!("connect to {endpoint}: {cause}"),
+        _ => {}
+    }
 }

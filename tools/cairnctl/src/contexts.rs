@@ -12,9 +12,10 @@ use crate::{
     connect::ACCESS_FLAGS,
     failure::{Failure, Outcome},
     flags::FlagValues,
-    pki_dir,
 };
 use cairn_engine::io::{ReplaceOptions, replace_file};
+use cairn_host::security::pki::PkiDir;
+use cairn_insight::MembersFile;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
@@ -49,8 +50,8 @@ fn file() -> Option<PathBuf> {
 
 fn present_endpoints(context: &ContextValues) -> Option<Vec<String>> {
     let known = cairn_common::syntax::parse_list(context.get("endpoints")?);
-    let pki = pki_dir::beside(context.get("cacert")?);
-    pki_dir::current_endpoints(&pki, &known)
+    let pki = pki_dir_beside(context.get("cacert")?);
+    current_endpoints(&pki, &known)
 }
 
 impl ContextFile {
@@ -147,4 +148,19 @@ pub(crate) fn apply(values: &mut FlagValues, command: &str) -> Outcome {
         context.get(flag).into_iter().for_each(|value| values.fall_back(flag, value));
     }
     Ok(())
+}
+
+/// Returns the `--pki-dir` of a member on this machine, which is the directory of `--cacert`.
+fn pki_dir_beside(cacert: &str) -> PkiDir {
+    PkiDir(Path::new(cacert).with_file_name(""))
+}
+
+pub(crate) fn pki_dir_from_flags(values: &FlagValues) -> Option<PkiDir> {
+    values.explicit("cacert").map(|cacert| pki_dir_beside(&cacert))
+}
+
+/// Returns the current endpoints of the cluster, if all of `known` are or were those of its members.
+pub(crate) fn current_endpoints(pki: &PkiDir, known: &[String]) -> Option<Vec<String>> {
+    let members: MembersFile = pki.read_json(MembersFile::NAME).ok()?;
+    members.successors_of(known).map(<[String]>::to_vec)
 }

@@ -4,9 +4,9 @@
 //! Owns      the table of exit codes, which `--help` prints. Those that etcdctl has are the same (CV-1).
 //!           It also owns the advice that follows a refusal or a failed connection.
 
-use crate::{log, program::stands_in};
+use crate::{print, program::stands_in};
 use cairn_backup::{BackupError, ErrorKind};
-use cairn_cli::signals::StopSignal;
+use cairn_cli::signals::{StopSignal, StopSignals};
 use cairn_client::TransportError;
 use cairn_engine_tool::tasks::TaskError;
 use cairn_etcd::LoadError;
@@ -114,7 +114,7 @@ impl Failure {
         if !stands_in() {
             return self;
         }
-        log::line("warn", "retrying of unary invoker failed", &[("error", &self.text)]);
+        print::log_line("warn", "retrying of unary invoker failed", &[("error", &self.text)]);
         Failure::deadline()
     }
 
@@ -316,5 +316,18 @@ impl From<TaskError> for Failure {
 impl From<LoadError> for Failure {
     fn from(error: LoadError) -> Failure {
         Failure::error(format!("the snapshot: {error}"))
+    }
+}
+
+/// Runs `work` until it ends or SIGINT or SIGTERM arrives. The work is dropped before the failure is returned, so its
+/// temporary files are gone, but a request that a member has received is not undone.
+///
+/// # Errors
+/// Those of `work`, and the signal.
+pub(crate) async fn until_signal<T>(work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
+    let mut signals = StopSignals::catch()?;
+    tokio::select! {
+        outcome = work => outcome,
+        signal = signals.recv() => Err(Failure::new(signal.into(), format!("interrupted by {signal}"))),
     }
 }

@@ -11,7 +11,6 @@
 use crate::{
     failure::{Failure, FailureCode, Outcome},
     program::{ProgramName, stands_in},
-    suggest::did_you_mean,
     text::quoted,
 };
 use cairn_common::syntax::{
@@ -375,6 +374,22 @@ pub(crate) fn parse_time_as_seconds(text: &str) -> Option<i64> {
         return None;
     }
     parse_periods(text, Duration::from_secs(1))?.try_into().ok()
+}
+
+/// Returns a line break and a question with the closest of `names`, or nothing if none is close. Under one of etcd's
+/// names there is no suggestion.
+pub(crate) fn did_you_mean<'a>(typed: &str, prefix: &str, names: impl Iterator<Item = &'a str>) -> String {
+    let edits_max = (typed.chars().count() / 3).clamp(1, 3);
+    let shares_start =
+        |name: &str| typed.len().min(name.len()) >= 3 && (name.starts_with(typed) || typed.starts_with(name));
+    let closest = names
+        .map(|name| (strsim::osa_distance(typed, name), name))
+        .filter(|(edits, name)| *edits <= edits_max || shares_start(name))
+        .min();
+    match closest {
+        Some((_, name)) if !stands_in() => format!("\nDid you mean {prefix}{name}?"),
+        _ => String::new(),
+    }
 }
 
 #[cfg(test)]

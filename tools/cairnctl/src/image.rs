@@ -7,7 +7,7 @@
 
 mod part;
 
-pub(crate) use cairn_engine_tool::new_file::parent_of as dir_of;
+pub(crate) use cairn_engine::io::parent_of as dir_of;
 pub(crate) use part::{PartialFile, guarded};
 
 use crate::{

@@ -12,22 +12,15 @@ mod contexts;
 mod failure;
 mod flags;
 mod image;
-mod interrupt;
 mod json;
-mod log;
 mod moment;
 mod pairs;
-mod pki_dir;
 mod print;
 mod program;
-mod prompt;
 mod raw;
 mod report;
 mod source;
-mod suggest;
-mod table;
 mod text;
-mod words;
 
 use std::{io::IsTerminal as _, process::ExitCode};
 

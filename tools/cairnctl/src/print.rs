@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What a command prints: one answer in the format that `--write-out` names.
+//! What a command prints: its answer in the format that `--write-out` names, tables, log lines and questions.
 //!
 //! Owns      the formats (OF-1 to OF-8), and the parts that many answers share: headers and pairs.
 //! Holds     standard output has results only.
@@ -7,10 +7,11 @@
 use crate::{
     failure::{Failure, FailureCode, Outcome},
     flags::FlagValues,
-    json::{Base64, Object},
-    program::stands_in,
-    text::{hex_escaped, quoted, visible_yaml},
+    json::{self, Base64, Object},
+    program::{ProgramName, stands_in},
+    text::{hex_escaped, quoted, timestamp, visible_yaml},
 };
+use cairn_cli::table::{Align, GAP, TableLayout, WidthUnit};
 use cairn_proto::{etcdserverpb::ResponseHeader, mvccpb::KeyValue};
 use prost::Message;
 use std::{
@@ -243,5 +244,95 @@ impl FieldLines {
     /// If it cannot be written.
     pub(crate) fn print(self) -> Outcome {
         write(self.0.as_bytes())
+    }
+}
+
+/// Lays rows out for a terminal: in columns if those fit, and otherwise as one paragraph for each row. A cell may be a
+/// list with commas.
+pub(crate) fn fitted_table(head: &[&str], rows: &[Vec<String>]) -> String {
+    let head: Vec<String> = head.iter().map(|cell| cell.to_uppercase()).collect();
+    let all_rows = || [&head].into_iter().chain(rows);
+    let layout = TableLayout::measure(WidthUnit::Chars, &vec![Align::Left; head.len()], all_rows());
+    if layout.total_width() <= COLUMNS {
+        return layout.lines(all_rows());
+    }
+    let paragraphs: Vec<String> = rows.iter().map(|row| paragraph(&head, row)).collect();
+    paragraphs.join("\n")
+}
+
+/// Returns one line for each cell that is not empty, and for each further item of a list.
+fn paragraph(head: &[String], row: &[String]) -> String {
+    let indent = head.iter().map(String::len).max().unwrap_or_default() + GAP.len();
+    let next_item = format!("\n{:indent$}", "");
+    let mut text = String::new();
+    for (name, cell) in head.iter().zip(row) {
+        if !cell.is_empty() {
+            text += &format!("{name:indent$}{}\n", cell.replace(',', &next_item));
+        }
+    }
+    text
+}
+
+/// Writes a log line of etcd's tools to standard error: in columns as `etcdutl`, and as JSON otherwise. Scripts search
+/// for these lines (CV-4, UT-1).
+#[track_caller]
+pub(crate) fn log_line(level: &str, message: &str, fields: &[(&str, &str)]) {
+    let time = timestamp();
+    let location = std::panic::Location::caller();
+    let caller = format!("{}:{}", location.file().rsplit("src/").next().unwrap_or_default(), location.line());
+    if ProgramName::called() == ProgramName::Etcdutl {
+        let fields: Vec<String> =
+            fields.iter().map(|(name, value)| format!("\"{name}\": {}", json::to_string(value))).collect();
+        let fields = if fields.is_empty() { String::new() } else { format!("\t{{{}}}", fields.join(", ")) };
+        return eprintln!("{time}\t{level}\t{caller}\t{message}{fields}");
+    }
+    let head = [("level", level), ("ts", &time), ("caller", &caller), ("msg", message)];
+    eprintln!(
+        "{}",
+        head.iter().chain(fields).fold(Object::new(), |line, (name, value)| line.optional(name, value))
+    );
+}
+
+/// Asks for a password at the terminal, without showing it.
+///
+/// # Errors
+/// If there is no terminal.
+pub(crate) fn ask_password(question: &str) -> Outcome<String> {
+    rpassword::prompt_password(question).map_err(|error| {
+        let text = format!("a password is needed, and there is no terminal to ask at: {error}");
+        Failure::new(FailureCode::Error, text)
+    })
+}
+
+/// Asks a question on standard error. Returns `None` unless it and standard input are a terminal.
+///
+/// # Errors
+/// If the answer cannot be read.
+pub(crate) fn confirm(question: &str) -> Outcome<Option<bool>> {
+    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        return Ok(None);
+    }
+    eprint!("{question} [y/N] ");
+    let mut reply = String::new();
+    io::stdin().read_line(&mut reply)?;
+    Ok(Some(matches!(reply.trim().to_lowercase().as_str(), "y" | "yes")))
+}
+
+#[cfg(test)]
+mod tests {
+    // rule: OF-7
+    #[test]
+    fn a_table_has_its_head_in_the_middle_and_its_cells_at_the_right() {
+        let rows = [vec!["5c76a90ae78bcee7".to_owned(), "started".into()], vec!["1".into(), String::new()]];
+        let drawn = cairn_cli::table::boxed(&["ID", "is_learner"], &rows);
+        let wanted = "\
+┌──────────────────┬────────────┐
+│        ID        │ IS LEARNER │
+├──────────────────┼────────────┤
+│ 5c76a90ae78bcee7 │    started │
+│                1 │            │
+└──────────────────┴────────────┘
+";
+        assert_eq!(drawn, wanted);
     }
 }

@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! How etcd's tools write bytes, numbers and times.
+//! How etcd's tools write bytes, numbers and times, and read quoted words.
 //!
 //! Owns      Go's quoting, SI sizes and durations (CV-6, OF-3, OF-4).
 
+use crate::raw;
 use cairn_common::syntax::is_hidden;
 use std::fmt::Write as _;
 use yaml_rust2::Yaml;
@@ -128,6 +129,42 @@ pub(crate) fn timestamp() -> String {
     jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
+/// Splits a line of `txn` or `watch -i` as a shell does: `'…'` stands as it is, and `"…"` has Go's escapes. Returns
+/// `None` if a quote is not closed.
+pub(crate) fn split_words(line: &str) -> Option<Vec<String>> {
+    let mut words = Vec::new();
+    let mut rest = line.trim_start();
+    while let Some(first) = rest.chars().next() {
+        let end = match first {
+            '\'' => rest[1..].find('\'')? + 2,
+            '"' => end_of_quote(rest)?,
+            _ => rest.find(char::is_whitespace).unwrap_or(rest.len()),
+        };
+        let (word, after) = rest.split_at(end);
+        words.push(match first {
+            '\'' => word[1..end - 1].to_owned(),
+            '"' => raw::text(&unquoted(word)?),
+            _ => word.to_owned(),
+        });
+        rest = after.trim_start();
+    }
+    Some(words)
+}
+
+/// The length of the quoted text at the beginning, with its quotes.
+pub(crate) fn end_of_quote(text: &str) -> Option<usize> {
+    let mut escaped = false;
+    for (at, c) in text.char_indices().skip(1) {
+        match c {
+            _ if escaped => escaped = false,
+            '\\' => escaped = true,
+            '"' => return Some(at + 1),
+            _ => {}
+        }
+    }
+    None
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -152,5 +189,16 @@ mod tests {
         let times = [0, 900, 1_500, 1_234_567, 2_500_000_000, 62_000_000_000, 3_600_000_000_000];
         let times = times.map(|ns| duration(Duration::from_nanos(ns)));
         assert_eq!(times, ["0s", "900ns", "1.5µs", "1.234567ms", "2.5s", "1m2s", "1h0m0s"]);
+    }
+
+    #[test]
+    fn quotes_keep_a_word_together() {
+        let split = |line: &str| crate::text::split_words(line);
+        assert_eq!(
+            split(r#" put  "a b"  'c "d' e "#),
+            Some(vec!["put".into(), "a b".into(), "c \"d".into(), "e".into()])
+        );
+        assert_eq!(split(r#"get "a\"\x62""#), Some(vec!["get".into(), "a\"b".into()]));
+        assert_eq!((split("a 'b"), split("a \"b")), (None, None));
     }
 }

@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use cairn_engine::io::{StdVfs, Vfs as _};
 
 use crate::interrupt::{self, OutputStage};
-use crate::new_file::{self, CreateError, Leftover, PRIVATE_MODE, parent_of};
 use crate::outcome::{Failure, Outcome};
+use cairn_engine::io::{CreateError, Leftover, PRIVATE_MODE, parent_of};
 
 pub(crate) struct PartialFile {
     pub file: File,
@@ -32,7 +32,7 @@ impl PartialFile {
         let temp = PathBuf::from(temp);
         let mut stage = interrupt::stage();
         let temp_name = temp.display();
-        let created = new_file::create(&temp, PRIVATE_MODE, Leftover::BeginningLike(is_own));
+        let created = cairn_engine::io::create(&temp, PRIVATE_MODE, Leftover::BeginningLike(is_own));
         let file = created.map_err(|error| match error {
             CreateError::Busy => {
                 Failure::Unable(format!("another command is writing {temp_name}: wait for it"))
@@ -51,7 +51,7 @@ impl PartialFile {
     pub(crate) fn finish(self) -> Outcome<()> {
         self.file.sync_all().map_err(|e| Failure::io("write", &self.temp, &e))?;
         let mut stage = interrupt::stage();
-        new_file::rename(&self.file, &self.temp, &self.path)
+        cairn_engine::io::rename(&self.file, &self.temp, &self.path)
             .map_err(|e| Failure::io("name", &self.path, &e))?;
         *stage = OutputStage::CompleteFile(self.path.clone());
         drop(stage);
@@ -66,6 +66,6 @@ impl Drop for PartialFile {
         if matches!(*stage, OutputStage::UnfinishedFile { .. }) {
             *stage = OutputStage::Nothing;
         }
-        new_file::discard(&self.file, &self.temp);
+        cairn_engine::io::discard(&self.file, &self.temp);
     }
 }

@@ -11,6 +11,7 @@
 //!           5. what root makes belongs to the owner of its place.
 //! Never     touches files that no such command made.
 
+use cairn_common::text::shell_word;
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Read, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
@@ -31,10 +32,9 @@ use tempfile::TempDir;
 
 use crate::interrupt::{self, OutputStage};
 use crate::member_paths::{MARK, STORE_FILE};
-use crate::new_file::parent_of;
 use crate::outcome::{Failure, Outcome};
 use crate::owner::{Owner, missing_dirs};
-use crate::shell;
+use cairn_engine::io::parent_of;
 
 /// Only the owner may read a member's files.
 const DIR_MODE: u32 = 0o700;
@@ -98,7 +98,7 @@ impl NewDataDir {
 
     fn prepare(&self) -> io::Result<()> {
         clear(&self.partial, UNFINISHED_COMMAND)?;
-        write_synced(&self.partial.join(UNFINISHED_COMMAND), shell::own_command().as_bytes())?;
+        write_synced(&self.partial.join(UNFINISHED_COMMAND), own_command().as_bytes())?;
         write_synced(&self.partial.join(MARK), b"")?;
         StdVfs.sync_dir(&self.partial)?;
         // Both exist already. These calls make their names durable.
@@ -339,4 +339,25 @@ pub(crate) fn edit_store<T>(
     load::settle(&db)?;
     db.confirm()?;
     Ok(result)
+}
+
+/// The flags of `cairnctl` whose values may be secret. Commands on files do not need them.
+const SECRET_FLAGS: [&str; 3] = ["--user", "--password", "--auth-jwt-token"];
+
+/// Returns a command line that repeats this process. It has no credentials, because a member may log it.
+fn own_command() -> String {
+    let mut words = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
+    let mut words_left = Vec::new();
+    while let Some(word) = words.next() {
+        if SECRET_FLAGS.contains(&word.as_str()) {
+            words.next();
+        } else if word.split_once('=').is_none_or(|(flag, _)| !SECRET_FLAGS.contains(&flag)) {
+            words_left.push(shell_word(&word));
+        }
+    }
+    match std::env::current_dir() {
+        Ok(dir) => format!("cd {} && {}", shell_word(&dir.to_string_lossy()), words_left.join(" ")),
+        // A process without a working directory can only have used absolute paths.
+        Err(_) => words_left.join(" "),
+    }
 }

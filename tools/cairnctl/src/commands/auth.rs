@@ -12,7 +12,7 @@ use crate::{
     json::{Array, Base64, Object},
     print::{self, FieldLines, OutputFormat, with_header},
     program::stands_in,
-    prompt, raw,
+    raw,
     text::quoted,
 };
 use cairn_proto::{
@@ -200,11 +200,11 @@ fn new_password(call: &Invocation, user: &str) -> Outcome<String> {
         }
         return Ok(password.to_owned());
     }
-    let password = prompt::password(&format!("Password of {user}: "))?;
+    let password = print::ask_password(&format!("Password of {user}: "))?;
     if password.is_empty() {
         return Err(Failure::arguments("empty password"));
     }
-    if prompt::password(&format!("Type password of {user} again for confirmation: "))? != password {
+    if print::ask_password(&format!("Type password of {user} again for confirmation: "))? != password {
         return Err(Failure::arguments("given passwords are different"));
     }
     Ok(password)

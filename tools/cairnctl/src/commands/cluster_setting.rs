@@ -13,7 +13,6 @@ use crate::{
     failure::{Failure, Outcome},
     print,
     report::JSON,
-    table,
 };
 use cairn_common::text::{listed, setting_value};
 use cairn_insight::{ClusterFacts, MemberFacts, SettingsRequest};
@@ -105,7 +104,7 @@ async fn list(call: Invocation) -> Outcome {
         return print_json(&serde_json::json!({ "settings": reports }));
     }
     let rows = Vec::from_iter(reports.iter().map(|(name, report)| row(name, report)));
-    print::write(table::fit(&["setting", "cluster", "in use", "own flag at"], &rows).as_bytes())
+    print::write(print::fitted_table(&["setting", "cluster", "in use", "own flag at"], &rows).as_bytes())
 }
 
 async fn set(call: Invocation) -> Outcome {

@@ -14,7 +14,7 @@ use crate::{
     flags::FlagValues,
     print,
     program::ProgramName,
-    words,
+    text::split_words,
 };
 use cairn_proto::{etcdserverpb::RangeRequest, keys::end_of_prefix};
 use std::time::Duration;
@@ -77,7 +77,7 @@ fn script(call: &Invocation) -> Outcome {
 pub(super) async fn candidates(line: &[String]) -> Outcome {
     let line = line.join(" ");
     let Some((before, begun)) = line.rsplit_once(' ') else { return Ok(()) };
-    let before = words::split(before).unwrap_or_default().into_iter().skip(1).collect();
+    let before = split_words(before).unwrap_or_default().into_iter().skip(1).collect();
     let Ok(found) = offers(before, begun).await else { return Ok(()) };
     // Any writer of the cluster chooses keys, and a shell puts them into the command line as they are.
     let is_plain = |word: &str| word.chars().all(|c| c.is_alphanumeric() || "/-_.:@=+,".contains(c));

@@ -9,9 +9,8 @@
 use super::{CommandAction, CommandSpec, Invocation, insight::check_usage};
 use crate::{
     connect::Connector,
-    failure::{Failure, Outcome},
+    failure::{Failure, Outcome, until_signal},
     flags::number,
-    interrupt::until_signal,
     json::Object,
     report::{EventReporter, JSON},
 };

@@ -10,8 +10,8 @@ use crate::{
     failure::{Failure, Outcome},
     flags::switch,
     print::{self, OutputFormat},
-    table,
 };
+use cairn_cli::table::boxed;
 use std::collections::BTreeSet;
 
 pub(super) const COMMANDS: &[CommandSpec] = &[
@@ -117,7 +117,7 @@ fn list(call: &Invocation) -> Outcome {
     match call.printer.format {
         OutputFormat::Simple => rows.iter().try_for_each(|row| print::line(row.join(", "))),
         OutputFormat::Table => {
-            let draw = if print::is_for_a_person(&call.values) { table::fit } else { table::boxed };
+            let draw = if print::is_for_a_person(&call.values) { print::fitted_table } else { boxed };
             print::write(draw(&["name", "endpoints", "user", "is current"], &rows).as_bytes())
         }
         OutputFormat::Json => print::line(serde_json::to_string(&all).expect("texts are JSON")),

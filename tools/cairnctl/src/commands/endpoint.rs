@@ -12,9 +12,9 @@ use crate::{
     json::{self, Array, Object, array_or_null},
     print::{self, FieldLines, OutputFormat, header, with_header},
     program::stands_in,
-    table,
     text::{duration, quoted, size},
 };
+use cairn_cli::table::boxed;
 use cairn_client::race;
 use cairn_proto::etcdserverpb as pb;
 use pb::alarm_request::AlarmAction;
@@ -118,7 +118,7 @@ async fn health(call: Invocation) -> Outcome {
                 vec![name.clone(), healthy.to_string(), took.clone(), error.clone()]
             };
             let rows: Vec<_> = rows.iter().map(cells).collect();
-            print::write(table::boxed(&["endpoint", "health", "took", "error"], &rows).as_bytes())?;
+            print::write(boxed(&["endpoint", "health", "took", "error"], &rows).as_bytes())?;
         }
         OutputFormat::Protobuf => return Err(call.printer.unsupported()),
     }
@@ -260,7 +260,7 @@ fn short_status(responses: &[(String, pb::StatusResponse)], members: &[pb::Membe
         let applied = status.raft_applied_index.to_string();
         rows.push(vec![name, endpoint.clone(), role.to_owned(), bytes, in_use, quota, applied]);
     }
-    table::fit(&["name", "endpoint", "role", "size", "in use", "quota", "applied"], &rows) + &errors
+    print::fitted_table(&["name", "endpoint", "role", "size", "in use", "quota", "applied"], &rows) + &errors
 }
 
 async fn status(call: Invocation) -> Outcome {
@@ -288,7 +288,7 @@ async fn status(call: Invocation) -> Outcome {
         OutputFormat::Table if short => {
             print::write(short_status(&responses, members.get_or_init(Vec::new)).as_bytes())?
         }
-        OutputFormat::Table => print::write(table::boxed(&STATUS_HEAD, &rows).as_bytes())?,
+        OutputFormat::Table => print::write(boxed(&STATUS_HEAD, &rows).as_bytes())?,
         OutputFormat::Json => {
             print::line(json::to_string(&array_or_null(responses.iter().map(|(name, status)| {
                 Object::new().field("Endpoint", name).field("Status", json_status(status))
@@ -352,7 +352,7 @@ async fn hash_kv(call: Invocation) -> Outcome {
             print::write(lines.as_bytes())?;
         }
         OutputFormat::Table => {
-            print::write(table::boxed(&["endpoint", "hash", "hash_revision"], &rows).as_bytes())?;
+            print::write(boxed(&["endpoint", "hash", "hash_revision"], &rows).as_bytes())?;
         }
         OutputFormat::Json => {
             print::line(json::to_string(&array_or_null(responses.iter().map(|(name, hash)| {

@@ -14,9 +14,9 @@ use crate::{
     print::{self, OutputFormat},
     raw,
     report::JSON,
-    table,
     text::size,
 };
+use cairn_cli::table::boxed;
 use cairn_core::limits::{ChangeRequest, Limit, LimitList, LimitStatus, ListRequest, NO_SUCH_LIMIT, Subject};
 use cairn_proto::methods::{CHANGE_LIMIT, LIST_LIMITS, Method};
 use futures_util::future::join_all;
@@ -209,9 +209,9 @@ fn show(call: &Invocation, format: OutputFormat, list: &LimitList) -> Outcome {
     let rows: Vec<_> = list.limits.iter().map(|status| row(call, status)).collect();
     let head = ["limit", "mode", "count", "bytes", "exceeded"];
     match format {
-        OutputFormat::Table => print::write(table::boxed(&head, &rows).as_bytes()),
+        OutputFormat::Table => print::write(boxed(&head, &rows).as_bytes()),
         _ if rows.is_empty() => print::line("No limits"),
-        _ => print::write(table::fit(&head, &rows).as_bytes()),
+        _ => print::write(print::fitted_table(&head, &rows).as_bytes()),
     }
 }
 

@@ -11,9 +11,9 @@ use crate::{
     json::{Array, Object},
     print::{self, FieldLines, OutputFormat, Printer, header},
     program::stands_in,
-    table,
     text::quoted,
 };
+use cairn_cli::table::boxed;
 use cairn_proto::etcdserverpb as pb;
 use futures_util::future::select_ok;
 
@@ -263,11 +263,13 @@ async fn members(call: Invocation) -> Outcome {
         }
         OutputFormat::Table if print::is_for_a_person(&call.values) => {
             let rows: Vec<_> = response.members.iter().map(short_row).collect();
-            print::write(table::fit(&["name", "id", "role", "peer URLs", "client URLs"], &rows).as_bytes())
+            print::write(
+                print::fitted_table(&["name", "id", "role", "peer URLs", "client URLs"], &rows).as_bytes(),
+            )
         }
         OutputFormat::Table => {
             let head = ["ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner"];
-            print::write(table::boxed(&head, &rows).as_bytes())
+            print::write(boxed(&head, &rows).as_bytes())
         }
         OutputFormat::Json => print::line(json(&call.printer, response.header.as_ref(), &response.members)),
         OutputFormat::Fields => {

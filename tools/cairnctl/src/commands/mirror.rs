@@ -13,7 +13,7 @@ use crate::{
     pairs::PairPager,
     print,
     program::stands_in,
-    prompt, raw,
+    raw,
 };
 use cairn_client::Backoff;
 use cairn_proto::{
@@ -101,7 +101,7 @@ fn destination(mut values: FlagValues, endpoint: &str) -> Outcome<Connector> {
     if values.explicit("user").is_some_and(|user| !user.contains(':'))
         && values.explicit("password").is_none()
     {
-        values.overrule("password", prompt::password("Destination Password: ")?);
+        values.overrule("password", print::ask_password("Destination Password: ")?);
     }
     Connector::new(&values)
 }

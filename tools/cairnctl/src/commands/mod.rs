@@ -41,12 +41,11 @@ mod watch;
 use crate::{
     connect::{Client, Connector},
     failure::{Failure, Outcome},
-    flags::{FlagKind, FlagSpec, FlagValues, duration, joined, number, switch, text},
+    flags::{FlagKind, FlagSpec, FlagValues, did_you_mean, duration, joined, number, switch, text},
     moment::AT,
     print::{self, Printer},
     program::{ProgramName, stands_in},
     raw,
-    suggest::did_you_mean,
     text::quoted,
 };
 use cairn_proto::{etcdserverpb::downgrade_request::DowngradeAction, keys::end_of_prefix};

@@ -11,7 +11,7 @@ use super::{
 use crate::{
     failure::{Failure, Outcome},
     flags::{FlagKind, FlagSpec, joined, switch, text},
-    prompt,
+    print,
     report::JSON,
 };
 use cairn_engine_tool::{cli, tasks};
@@ -106,8 +106,8 @@ fn recover(Invocation { values, arguments, .. }: &Invocation) -> Outcome {
 /// Asks twice at a terminal. Otherwise reads one line.
 fn new_password() -> Outcome<String> {
     if io::stdin().is_terminal() {
-        let password = prompt::password("New password of root: ")?;
-        if password != prompt::password("Type it again: ")? {
+        let password = print::ask_password("New password of root: ")?;
+        if password != print::ask_password("Type it again: ")? {
             return Err(Failure::error(
                 "the passwords differ, and nothing was made: run the same command again",
             ));

@@ -13,9 +13,8 @@ use crate::{
     failure::{Failure, FailureCode, Outcome},
     flags::FlagValues,
     json::Object,
-    prompt,
+    print,
     report::EventReporter,
-    table,
 };
 use cairn_engine_tool::{cli, tasks::recover_with_report};
 use cairn_host::process::{
@@ -174,7 +173,7 @@ fn show(report: &EventReporter, members: &[SurveyedMember]) -> Outcome {
         }
     };
     let rows = Vec::from_iter(members.iter().map(row));
-    let text = table::fit(&["member", "state", "cluster", "term", "index"], &rows);
+    let text = print::fitted_table(&["member", "state", "cluster", "term", "index"], &rows);
     report.event("members", Object::new().field("members", members), text.trim_end())
 }
 
@@ -188,7 +187,7 @@ fn confirm(report: &EventReporter, values: &FlagValues, members: &[SurveyedMembe
         own.name
     );
     report.event("plan", Object::new().field("name", &own.name).field("revision", revision), &plan)?;
-    match if values.switch("yes") { Some(true) } else { prompt::confirm("Go on?")? } {
+    match if values.switch("yes") { Some(true) } else { print::confirm("Go on?")? } {
         Some(true) => Ok(()),
         Some(false) => Err(Failure::error("nothing was changed")),
         None => {

@@ -12,10 +12,9 @@ use super::{
     restore, snapshot,
 };
 use crate::{
-    failure::{Failure, Outcome},
+    failure::{Failure, Outcome, until_signal},
     flags::{FlagSpec, FlagValues, joined, number, text},
     image::{self, PartialFile},
-    interrupt::until_signal,
     json::Object,
     moment, print,
     report::{EventReporter, JSON},

@@ -11,12 +11,11 @@ use crate::{
     flags::{FlagSpec, text},
     image::{self, PartialFile, SnapshotStatus, inspect},
     json::Object,
-    log,
     print::{self, FieldLines, OutputFormat},
     program::stands_in,
-    table,
     text::size as si_size,
 };
+use cairn_cli::table::boxed;
 use cairn_core::{Version, quota::exceeded_quota};
 use cairn_engine_tool::tasks::SnapshotFile;
 use cairn_etcd::OLDEST;
@@ -135,7 +134,7 @@ async fn save(call: Invocation) -> Outcome {
     }
     let version = image::guarded(format!("{to} was not written"), connect_and_fetch).await?;
     if stands_in() {
-        log::line("info", "saved", &[("path", to)]);
+        print::log_line("info", "saved", &[("path", to)]);
     }
     print::line(format!("Snapshot saved at {to}"))?;
     if version.is_empty() { Ok(()) } else { print::line(format!("Server version {version}")) }
@@ -190,7 +189,7 @@ fn status(call: &Invocation) -> Outcome {
         OutputFormat::Simple => print::line(cells().join(", ")),
         OutputFormat::Table => {
             let head = ["hash", "revision", "total keys", "total size", "version"];
-            print::write(table::boxed(&head, &[cells()]).as_bytes())
+            print::write(boxed(&head, &[cells()]).as_bytes())
         }
         OutputFormat::Json => print::line(
             Object::new()

@@ -10,8 +10,7 @@ use crate::{
     json::{Array, Object},
     print::{self, FieldLines, OutputFormat, Printer, with_header},
     program::stands_in,
-    text::unquoted,
-    words,
+    text::{end_of_quote, split_words, unquoted},
 };
 use cairn_proto::etcdserverpb as pb;
 use pb::{
@@ -94,7 +93,7 @@ fn invalid(text: String) -> Failure {
 fn compare(line: &str) -> Outcome<pb::Compare> {
     let malformed = || invalid(format!("malformed comparison: {line}"));
     let (target, rest) = line.split_once('(').ok_or_else(malformed)?;
-    let end = words::end_of_quote(rest).ok_or_else(malformed)?;
+    let end = end_of_quote(rest).ok_or_else(malformed)?;
     let key = unquoted(&rest[..end]).ok_or_else(malformed)?;
     let rest = rest[end..].trim_start().strip_prefix(')').ok_or_else(malformed)?.trim();
     let (operator, value) = rest.split_once(char::is_whitespace).ok_or_else(malformed)?;
@@ -129,7 +128,7 @@ fn compare(line: &str) -> Outcome<pb::Compare> {
 
 fn request(line: &str) -> Outcome<pb::RequestOp> {
     let wrong = || invalid(format!("invalid txn compare request: {line}"));
-    let words = words::split(line).filter(|words| words.len() > 1).ok_or_else(wrong)?;
+    let words = split_words(line).filter(|words| words.len() > 1).ok_or_else(wrong)?;
     let flags = match words[0].as_str() {
         "get" => kv::GET,
         "put" => kv::PUT,

@@ -13,8 +13,7 @@ use crate::{
     print::{self, FieldLines, OutputFormat, Printer, header},
     program::stands_in,
     raw,
-    text::quoted,
-    words,
+    text::{quoted, split_words},
 };
 use cairn_client::ResumingWatcher;
 use cairn_proto::{
@@ -236,7 +235,7 @@ async fn interactive(call: &Invocation, variables: (&str, &str)) -> Outcome {
         let line = line.ok_or_else(|| {
             Failure::new(FailureCode::InvalidInput, "error reading watch request line: EOF")
         })?;
-        let words = words::split(&line).unwrap_or_default();
+        let words = split_words(&line).unwrap_or_default();
         match words.split_first().map(|(first, rest)| (first.as_str(), rest)) {
             Some(("progress", _)) => {
                 progress.iter().for_each(|progress_request| progress_request.notify_one())

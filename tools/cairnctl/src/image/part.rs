@@ -13,7 +13,7 @@ use crate::{
     program::stands_in,
 };
 use cairn_cli::signals;
-use cairn_engine_tool::new_file::{self, CreateError, Leftover, PRIVATE_MODE};
+use cairn_engine::io::{CreateError, Leftover, PRIVATE_MODE};
 use parking_lot::{Mutex, MutexGuard};
 use std::{
     fs::{self, File},
@@ -68,16 +68,17 @@ impl PartialFile {
     pub(crate) fn begin(to: &Path) -> Outcome<PartialFile> {
         let path = PartialFile::path_of(to);
         let mut stage = stage();
-        let file = new_file::create(&path, PRIVATE_MODE, Leftover::Any).map_err(|error| match error {
-            CreateError::Busy => {
-                let reason = format!(
-                    "another command writes {}: wait for its end, and {RETRY_ADVICE}",
-                    path.display()
-                );
-                Failure::new(FailureCode::Interrupted, reason)
-            }
-            error => failed(&format!("could not open {}", path.display()), &error),
-        })?;
+        let file =
+            cairn_engine::io::create(&path, PRIVATE_MODE, Leftover::Any).map_err(|error| match error {
+                CreateError::Busy => {
+                    let reason = format!(
+                        "another command writes {}: wait for its end, and {RETRY_ADVICE}",
+                        path.display()
+                    );
+                    Failure::new(FailureCode::Interrupted, reason)
+                }
+                error => failed(&format!("could not open {}", path.display()), &error),
+            })?;
         *stage = FileStage::Writing(path.clone());
         Ok(PartialFile { path, file, named: false })
     }
@@ -85,7 +86,7 @@ impl PartialFile {
     pub(crate) fn finish(mut self, to: &Path) -> Outcome {
         self.file.sync_all().map_err(|error| failed("could not fsync snapshot", &error))?;
         let mut stage = stage();
-        new_file::rename(&self.file, &self.path, to).map_err(|error| {
+        cairn_engine::io::rename(&self.file, &self.path, to).map_err(|error| {
             failed(&format!("could not rename {} to {}", self.path.display(), to.display()), &error)
         })?;
         self.named = true;
@@ -100,7 +101,7 @@ impl Drop for PartialFile {
     fn drop(&mut self) {
         if !self.named {
             let mut stage = stage();
-            new_file::discard(&self.file, &self.path);
+            cairn_engine::io::discard(&self.file, &self.path);
             *stage = FileStage::NoFile;
         }
     }

@@ -24,12 +24,12 @@ use super::{CheckpointReport, PAGE, check};
 use crate::cli;
 use crate::interrupt::{self, OutputStage};
 use crate::member_paths::MemberPaths;
-use crate::new_file::parent_of;
 use crate::outcome::{Failure, Outcome, Soundness};
 use crate::output::{FactList, Output};
 use crate::partial::PartialFile;
 use cairn_cli::progress::{Progress, ProgressUnit};
 use cairn_common::text::{grouped, size};
+use cairn_engine::io::parent_of;
 
 /// Without space for a private copy, the command gives up after this many attempts.
 const COPIES_MAX: u32 = 5;

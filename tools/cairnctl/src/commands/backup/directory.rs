@@ -7,7 +7,7 @@
 
 use crate::failure::{Failure, Outcome};
 use cairn_backup::files::folder::{BackupFile, HOLD_ENDING, is_name, list};
-use cairn_engine_tool::new_file::{self, Leftover, SHARED_MODE};
+use cairn_engine::io::{Leftover, SHARED_MODE};
 use std::{
     collections::BTreeMap,
     fs::{self, DirBuilder, File, TryLockError},
@@ -71,7 +71,8 @@ impl BackupDir {
     /// Writes a durable note that keeps a backup.
     pub(super) fn hold(&self, name: &str, reason: &str) -> io::Result<()> {
         let path = self.dir.join(format!("{name}{HOLD_ENDING}"));
-        let mut note = new_file::create(&path, SHARED_MODE, Leftover::Any).map_err(io::Error::other)?;
+        let mut note =
+            cairn_engine::io::create(&path, SHARED_MODE, Leftover::Any).map_err(io::Error::other)?;
         note.write_all(format!("{reason}\n").as_bytes())?;
         note.sync_all()?;
         self.lock.sync_all()

@@ -11,7 +11,6 @@ use crate::{
     json::{Array, Object},
     print,
     report::EventReporter,
-    table,
     text::{quoted, size},
 };
 use cairn_backup::{
@@ -127,7 +126,8 @@ fn line_table(line: LineId, cluster_name: Option<&str>, objects: &LineCatalog) -
     };
     text += &format!(", newest point {}\n", ago(jiff::Timestamp::now().as_millisecond() - last.to.time_ms));
     text.extend(cluster_name.map(|name| format!("Cluster {name}\n")));
-    text += &table::fit(&["from", "to", "revisions", "bases"], &Vec::from_iter(spans.iter().map(row)));
+    text +=
+        &print::fitted_table(&["from", "to", "revisions", "bases"], &Vec::from_iter(spans.iter().map(row)));
     if let Some(newest) = objects.newest().filter(|newest| !last.to.includes(*newest)) {
         text += &format!("The changes up to {}\nfollow a gap, and cannot be restored.\n", newest.describe());
     }

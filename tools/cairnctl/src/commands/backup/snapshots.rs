@@ -16,10 +16,9 @@ use super::{
 use crate::{
     commands::Invocation,
     connect::{Connector, Endpoint},
-    failure::{Failure, Outcome},
+    failure::{Failure, Outcome, until_signal},
     flags::FlagValues,
     image::{self, PartialFile},
-    interrupt::until_signal,
     json::Object,
     report::EventReporter,
     text::{size, timestamp},

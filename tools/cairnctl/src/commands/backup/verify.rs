@@ -12,9 +12,8 @@ use super::source::{file_of, open_reader, refuse_flags, warn_of_faults};
 use crate::{
     commands::Invocation,
     connect::Client,
-    failure::{Failure, FailureCode, Outcome},
+    failure::{Failure, FailureCode, Outcome, until_signal},
     flags::{FlagSpec, switch, text},
-    interrupt::until_signal,
     json::Object,
     moment::{self, cluster_history},
     report::EventReporter,

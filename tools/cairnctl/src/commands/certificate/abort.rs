@@ -12,8 +12,7 @@ use super::{
     rotate::{POLL_PAUSE, Rotation},
 };
 use crate::{
-    failure::{Failure, FailureCode, Outcome},
-    interrupt::until_signal,
+    failure::{Failure, FailureCode, Outcome, until_signal},
     json::Object,
 };
 use cairn_common::text::listed;

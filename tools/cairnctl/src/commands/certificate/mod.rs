@@ -19,7 +19,6 @@ use crate::{
     flags::{duration, switch},
     print,
     report::JSON,
-    table,
 };
 use cairn_insight::{CertificateList, CertificateListRequest, CertifiedKey, RevokeRequest};
 use jiff::Timestamp;
@@ -105,7 +104,7 @@ async fn list(call: Invocation) -> Outcome {
         return print_json(&list);
     }
     let rows = Vec::from_iter(list.keys.iter().map(|key| row(key, &list)));
-    print::write(table::fit(&["id", "holder", "ends", "state"], &rows).as_bytes())?;
+    print::write(print::fitted_table(&["id", "holder", "ends", "state"], &rows).as_bytes())?;
     let authority = list.authority.unwrap_or_default();
     if authority.is_aborting {
         print::line(

@@ -11,11 +11,10 @@
 use super::{Invocation, check_usage, explained, fetch, has_ended};
 use crate::{
     connect::Client,
-    failure::{Failure, FailureCode, Outcome},
-    interrupt::until_signal,
+    failure::{Failure, FailureCode, Outcome, until_signal},
     json::{Array, Object},
+    print,
     report::EventReporter,
-    table,
 };
 use cairn_common::text::{listed, shell_word};
 use cairn_core::registry::ABORT_UNDER_WAY;
@@ -268,7 +267,7 @@ impl Rotation {
         let leaving = if authority.is_aborting { "new CA" } else { "old authority" };
         let mut text = format!(
             "\nThese clients may still use the {leaving}:\n\n{}",
-            table::fit(&["user", "why"], &rows)
+            print::fitted_table(&["user", "why"], &rows)
         );
         if !is_forced {
             text += &advice(clients, authority);

@@ -12,8 +12,7 @@ use super::{
     top_screen::{TopScreen, TopView},
 };
 use crate::{
-    failure::{Failure, Outcome},
-    interrupt::until_signal,
+    failure::{Failure, Outcome, until_signal},
     print,
 };
 use futures_util::{StreamExt as _, stream};

@@ -14,17 +14,16 @@ use super::{
 use crate::{
     commands::Invocation,
     connect::{Client, Connector},
-    failure::{Failure, FailureCode, Outcome},
+    failure::{Failure, FailureCode, Outcome, until_signal},
     image,
-    interrupt::until_signal,
     json::{Array, Object},
+    print,
     report::EventReporter,
-    table,
 };
 use cairn_cli::progress::{Progress, ProgressUnit};
 use cairn_common::syntax::format_size;
 use cairn_core::{quota::exceeded_quota, state::members::Members};
-use cairn_engine_tool::new_file::PRIVATE_MODE;
+use cairn_engine::io::PRIVATE_MODE;
 use cairn_etcd::{EtcdDatabase, RestartFiles, log::sequence_of};
 use cairn_insight::{ClusterFacts, TakeoverPhase};
 use cairn_proto::{etcdserverpb::StatusRequest, membershippb::Member};
@@ -273,7 +272,7 @@ fn print_result(report: &EventReporter, dir: &Path, written: &WrittenDirs) -> Ou
     let rows = Vec::from_iter(written.names.iter().map(row));
     let members = rows.iter().map(|row| Object::new().field("id", &row[0]).field("directory", &row[1]));
     let fields = Object::new().field("revision", written.revision).field("members", Array(members));
-    let table = table::fit(&["member", "directory"], &rows);
+    let table = print::fitted_table(&["member", "directory"], &rows);
     let text =
         format!("Made directories for etcd at revision {}.\n\n{table}\n{NEXT_STEPS}", written.revision);
     report.event("done", fields, &text)

@@ -13,12 +13,11 @@ use crate::{
     flags::{FlagSpec, duration, number, switch, text},
     image,
     json::Object,
-    log,
     print::{self, FieldLines, OutputFormat},
     program::stands_in,
-    table,
     text::size,
 };
+use cairn_cli::table::boxed;
 use cairn_core::Version;
 use cairn_engine_tool::tasks;
 use cairn_takeover::{check_database_is_current, resolve_data_dir};
@@ -126,7 +125,7 @@ fn require(call: &Invocation, flags: &[&str]) -> Outcome {
 /// Reports a step: in the log output as `etcdutl`, and as a result otherwise.
 fn log_event(call: &Invocation, level: &str, message: &str, fields: &[(&str, &str)]) -> Outcome {
     if stands_in() {
-        log::line(level, message, fields);
+        print::log_line(level, message, fields);
         return Ok(());
     }
     print::line(if call.printer.format == OutputFormat::Json {
@@ -179,7 +178,7 @@ async fn hash_kv(call: Invocation) -> Outcome {
     let head = ["Hash", "Hash revision", "Compact revision"];
     match call.printer.format {
         OutputFormat::Simple => print::line(cells.join(", ")),
-        OutputFormat::Table => print::write(table::boxed(&head, &[cells.to_vec()]).as_bytes()),
+        OutputFormat::Table => print::write(boxed(&head, &[cells.to_vec()]).as_bytes()),
         OutputFormat::Json => print::line(
             Object::new()
                 .field("hash", done.hash)

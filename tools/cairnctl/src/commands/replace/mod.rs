@@ -14,9 +14,8 @@ mod survey;
 use super::{CommandAction, CommandSpec, Invocation};
 use crate::{
     connect::{Client, Connector},
-    failure::{Failure, Outcome},
+    failure::{Failure, Outcome, until_signal},
     flags::{FlagKind, FlagSpec, duration, switch},
-    interrupt::until_signal,
     json::Object,
     report::{EventReporter, JSON},
     text,

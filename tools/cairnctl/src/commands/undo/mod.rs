@@ -11,11 +11,10 @@ mod plan;
 
 use super::{CommandAction, CommandSpec, Invocation, RANGE, backup::source::READ_FLAGS, kv, past};
 use crate::{
-    failure::{Failure, FailureCode, Outcome},
+    failure::{Failure, FailureCode, Outcome, until_signal},
     flags::{FlagSpec, FlagValues, joined, number, switch, text},
-    interrupt::until_signal,
     json::{Array, Base64, Object},
-    moment, print, prompt,
+    moment, print,
     report::{EventReporter, JSON},
 };
 use apply::UndoWriter;
@@ -152,7 +151,7 @@ fn show(call: &Invocation, report: &EventReporter, plan: &UndoPlan, is_atomic: b
 }
 
 fn confirm(values: &FlagValues, resume_command: &str) -> Outcome {
-    match if values.switch("yes") { Some(true) } else { prompt::confirm("Go on?")? } {
+    match if values.switch("yes") { Some(true) } else { print::confirm("Go on?")? } {
         Some(true) => Ok(()),
         Some(false) => Err(Failure::error("nothing was changed")),
         None => Err(Failure::arguments(format!(

@@ -8,8 +8,8 @@
 
 use crate::{
     connect::{Client, Connector, Endpoint, LONG_CALL_TIMEOUT},
+    contexts::current_endpoints,
     failure::{Failure, Outcome},
-    pki_dir,
 };
 use bytes::Bytes;
 use cairn_backup::{
@@ -50,9 +50,7 @@ impl RemoteCluster {
     fn present_connector(&self) -> Connector {
         let mut connector = self.connector.borrow_mut();
         let known = Vec::from_iter(connector.endpoints.iter().map(ToString::to_string));
-        if let Some(present) =
-            self.members_dir.as_ref().and_then(|dir| pki_dir::current_endpoints(dir, &known))
-        {
+        if let Some(present) = self.members_dir.as_ref().and_then(|dir| current_endpoints(dir, &known)) {
             connector.endpoints = present.iter().map(|url| Endpoint::new(url)).collect();
         }
         connector.clone()

@@ -12,10 +12,9 @@ use super::metrics;
 use crate::{
     commands::Invocation,
     connect::Connector,
-    failure::{Failure, Outcome},
+    contexts::pki_dir_from_flags,
+    failure::{Failure, Outcome, until_signal},
     flags::{FlagKind, FlagSpec, FlagValues, duration, number, switch},
-    interrupt::until_signal,
-    pki_dir,
     report::EventReporter,
 };
 use cairn_backup::{
@@ -55,7 +54,7 @@ pub(super) async fn run(call: &Invocation, address: &str) -> Outcome {
     let options = options_of(values)?;
     let output = Rc::new(BackupOutput { report: EventReporter::new(values)?, address: address.to_owned() });
     let cluster =
-        RemoteCluster::new(Connector::new(values)?, pki_dir::from_flags(values), authority_dir(values)?);
+        RemoteCluster::new(Connector::new(values)?, pki_dir_from_flags(values), authority_dir(values)?);
     let printer = output.clone();
     let backup = BackupWriter::new(
         Box::new(cluster),
@@ -92,7 +91,7 @@ fn authority_dir(values: &FlagValues) -> Outcome<Option<PkiDir>> {
     if values.list("recipient").is_empty() {
         return Err(Failure::arguments("the authority is saved only encrypted: give --recipient too"));
     }
-    let dir = pki_dir::from_flags(values).ok_or_else(|| Failure::arguments(ADVICE))?;
+    let dir = pki_dir_from_flags(values).ok_or_else(|| Failure::arguments(ADVICE))?;
     CaFiles::read(&dir).map_err(|error| Failure::from(error).and_line(ADVICE))?;
     Ok(Some(dir))
 }
