@@ -3,7 +3,6 @@
 //!
 //! Owns      their names, and the dispatch of a command to its module.
 //! Holds     all help fits in 80 columns.
-//! Never     measures.
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory as _, Parser};

@@ -3,7 +3,6 @@
 //!
 //! Owns      the search for the leader.
 //! Holds     all members have the same timeouts, set by flags and not left to a default.
-//! Never     puts a load on them.
 
 use std::time::{Duration, Instant};
 

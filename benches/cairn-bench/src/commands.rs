@@ -3,7 +3,6 @@
 //!
 //! Owns      the exit codes, the runtime and the signals.
 //! Holds     the exit codes are stable, because scripts depend on them.
-//! Never     measures.
 
 use std::process::ExitCode;
 

@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Why a measurement failed.
-//!
-//! Owns      the text of each failure.
-//! Never     chooses an exit code.
 
 use std::fmt::Display;
 use std::process::ExitStatus;

@@ -5,7 +5,6 @@
 //! Holds     1. each put draws its own timeout. Over all clients a request then starts every few milliseconds, and no
 //!              timeout shows up as a gap;
 //!           2. a response that arrives after its client has moved to the next member does not count.
-//! Never     touches a member.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -3,7 +3,6 @@
 //!
 //! Owns      their names, bounds and usual defaults.
 //! Holds     a value out of bounds is reported before anything starts.
-//! Never     runs a command.
 
 use std::fmt::Display;
 use std::ops::RangeInclusive;

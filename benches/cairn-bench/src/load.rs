@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The loads and probes that several commands share.
-//!
-//! Owns      the choice of a key for each step.
-//! Never     starts a server.
 
 use std::time::Duration;
 

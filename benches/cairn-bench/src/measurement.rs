@@ -3,7 +3,6 @@
 //!
 //! Owns      the metrics of all commands, and their values over several rounds.
 //! Holds     a value that could not be measured is NaN.
-//! Never     sets a goal.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -5,7 +5,6 @@
 //! Holds     1. each request is released once, in order, and never before it is due;
 //!           2. a slow server does not slow the schedule. Late requests wait, and their time counts from when they
 //!              were due, so every request that a stall delays shows it.
-//! Never     sends a request.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,9 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Reads what Linux reports about a process: CPU time, memory, and the process that listens on a port. Also sets the
 //! CPU of a thread.
-//!
-//! Owns      the reading of `/proc`.
-//! Never     starts or ends a process.
 
 use std::time::Duration;
 

@@ -6,7 +6,6 @@
 //!              So keys share a prefix, as real ones do, and are loaded in random order;
 //!           2. two indexes never give the same key, because the scattering is a bijection;
 //!           3. patching changes only the bytes of the key.
-//! Never     sends anything.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};

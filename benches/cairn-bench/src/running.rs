@@ -3,7 +3,6 @@
 //!
 //! Owns      the list of endpoints, and the files of the client's TLS.
 //! Holds     an endpoint uses TLS if it begins with `https://`, and only then.
-//! Never     connects.
 
 use std::path::{Path, PathBuf};
 

@@ -4,7 +4,6 @@
 //! Owns      each child process, its ports on loopback, and its directory.
 //! Holds     1. dropping a server ends and reaps its process and removes its directory, even after an error;
 //!           2. every wait has a limit.
-//! Never     puts a load on a server.
 
 use std::fmt;
 use std::fs::{self, File};

@@ -3,7 +3,6 @@
 //!
 //! Owns      the syntax of an endpoint, and of a list of them.
 //! Holds     every string is an endpoint. As in etcd's client, one that names no address fails when it is dialled.
-//! Never     resolves a name or opens a socket.
 
 use std::{fmt, path::PathBuf};
 

@@ -5,7 +5,6 @@
 //! Holds     1. while one endpoint has a free stream, no call waits for another;
 //!           2. an endpoint has one task that dials at a time. It gets another connection only when the others are full
 //!              or suspect.
-//! Never     sends a call.
 
 use crate::{
     Backoff, Connection, ConnectionOptions, Dialer, Endpoint, EndpointEvent, TransportError,

@@ -3,7 +3,6 @@
 //!
 //! Owns      which endpoints get TLS, and the handshake.
 //! Holds     each new connection asks for the current TLS configuration, so it gets a renewed certificate.
-//! Never     chooses an endpoint, or reads a file.
 
 use crate::{Dialer, Endpoint, EndpointEvent, Io, error::timed_out, open_socket};
 use futures_util::future::BoxFuture;

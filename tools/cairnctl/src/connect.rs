@@ -3,7 +3,6 @@
 //!
 //! Owns      the settings of `cairn-client`, and how long a command waits for its first member.
 //! Holds     a password or a token is sent only to the endpoints that the user names, and to their cluster's members.
-//! Never     chooses the member for a call.
 
 mod client;
 pub(crate) mod srv;

@@ -6,7 +6,6 @@
 //!
 //! Owns      which flags a command has, and their values.
 //! Holds     a flag that is not in a command's table is refused.
-//! Never     says what a flag does to a request.
 
 use crate::{
     failure::{Failure, FailureCode, Outcome},

@@ -3,7 +3,6 @@
 //!
 //! Owns      the points in which Go's `encoding/json` differs from `serde_json`.
 //! Holds     `serde_json` writes every value, so no string can break the syntax.
-//! Never     prints.
 
 use base64::{display::Base64Display, engine::general_purpose::STANDARD};
 use serde::{Serialize, Serializer};

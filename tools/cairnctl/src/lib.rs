@@ -3,7 +3,6 @@
 //!
 //! Owns      the commands with the outputs, exit codes and environment variables of `etcdctl` and `etcdutl`
 //!           (`tests/rules/cli.md`).
-//! Never     decides what a server may do.
 
 mod child;
 mod commands;

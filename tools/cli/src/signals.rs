@@ -3,7 +3,6 @@
 //!
 //! Owns      their names and exit codes, and the two ways to wait for them: in a task, and on a thread.
 //! Holds     once a process catches them, they never again end it by themselves.
-//! Never     decides what a command undoes before it ends.
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::{fmt, thread};

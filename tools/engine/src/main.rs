@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The `engine` binary: passes its arguments to the library.
-//!
-//! Owns      nothing.
-//! Never     reads a flag.
 
 use std::process::ExitCode;
 

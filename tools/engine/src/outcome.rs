@@ -3,7 +3,6 @@
 //!
 //! Owns      the four exit codes, and the kinds of failure.
 //! Holds     an unreadable file is never reported as damage, nor damage as an unreadable file.
-//! Never     prints a result.
 
 use std::io;
 use std::path::Path;

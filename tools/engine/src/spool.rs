@@ -4,7 +4,6 @@
 //! Owns      a buffer, and a temporary file without a name for what does not fit into it.
 //! Holds     1. the file takes at most half of the space that was free, because a member may share its disk;
 //!           2. a failed write loses no byte.
-//! Never     prints.
 
 use std::fs::File;
 use std::io::{self, Read as _, Write};

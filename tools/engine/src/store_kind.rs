@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The kinds of stores that the library makes.
-//!
-//! Owns      how a checkpoint shows its kind, and its revisions in the terms of that kind.
-//! Never     reads a tree.
 
 use cairn_engine::embedded::REVISION_SCHEMA;
 use cairn_engine::embedded::RevisionView;

@@ -3,7 +3,6 @@
 //!
 //! Owns      their names, bounds and defaults.
 //! Holds     without `--endpoint` the command starts its own servers, so no default reaches a running store.
-//! Never     measures.
 
 use std::time::Duration;
 

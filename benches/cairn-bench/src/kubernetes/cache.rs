@@ -3,7 +3,6 @@
 //!
 //! Owns      the mod revision of each key, the choice of the next key, and the record of acknowledged writes.
 //! Holds     each write is a transaction with one compare of the mod revision.
-//! Never     reads a latency.
 
 use std::cell::{Cell, RefCell};
 use std::time::{SystemTime, UNIX_EPOCH};

@@ -4,7 +4,6 @@
 //! Owns      the order of these steps, and the measured time.
 //! Holds     1. the first request waits until the server has confirmed each watcher;
 //!           2. a load ends only when each watcher has had each acknowledged write, or has a fault.
-//! Never     starts a server.
 
 use std::cell::RefCell;
 use std::future::pending;

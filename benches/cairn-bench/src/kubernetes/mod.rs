@@ -3,7 +3,6 @@
 //!
 //! Owns      the order of the command's steps: start, fill, and one of load, search and cost of a compaction.
 //! Holds     nothing is written to a store whose resources hold keys that the bench has not made.
-//! Never     compares servers.
 
 pub(crate) mod cache;
 pub(crate) mod fill;

@@ -3,7 +3,6 @@
 //!
 //! Owns      the names of its results, and the check whether the load generator was the bottleneck.
 //! Holds     the tables fit in 80 columns.
-//! Never     measures.
 
 use std::fmt;
 

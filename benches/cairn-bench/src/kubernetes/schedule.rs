@@ -4,7 +4,6 @@
 //! Owns      the timer, and the requests that wait for their responses.
 //! Holds     1. a request begins when it is due, however many others wait, and its latency counts from then;
 //!           2. every request has a latency: one that fails or never returns counts as the timeout.
-//! Never     knows what a request does.
 
 use std::io;
 use std::pin::pin;

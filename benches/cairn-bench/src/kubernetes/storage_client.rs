@@ -4,7 +4,6 @@
 //! Owns      the choice of an endpoint, retries, lists, and the lease that events share.
 //! Holds     1. leaving an endpoint ends all calls and streams on it, so each of them moves to the next one;
 //!           2. only the caller's timeout bounds the retries of [`StorageClient::call`].
-//! Never     measures.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

@@ -3,7 +3,6 @@
 //!
 //! Owns      the counts of missed events, repeated events and lost writes.
 //! Holds     a write without a response may or may not have happened: the watchers say which.
-//! Never     sends a request.
 
 use std::collections::HashMap;
 

@@ -3,7 +3,6 @@
 //!
 //! Owns      the names that `--only` and the reports use.
 //! Holds     the workloads of a group stand together.
-//! Never     measures.
 
 use crate::error::{BenchError, Result};
 use crate::measurement::Metric::{self, *};

@@ -3,7 +3,6 @@
 //!
 //! Owns      the group `cluster`.
 //! Holds     the leader is the first member of a target, so a single client always talks to it.
-//! Never     knows a goal.
 
 use std::time::Duration;
 

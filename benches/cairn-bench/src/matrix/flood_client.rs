@@ -5,7 +5,6 @@
 //! Holds     1. a flood is cheap for the client: it counts the bytes of a list, and encodes a large put once;
 //!           2. a refused request counts as a failure and not for the rate, and the flood continues;
 //!           3. a lost connection fails the workload, because the other client would then be alone.
-//! Never     measures a latency.
 
 use std::cell::{Cell, OnceCell};
 use std::ops::Range;

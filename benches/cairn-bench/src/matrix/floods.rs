@@ -7,7 +7,6 @@
 //!           2. the floods continue until the last steady request has ended;
 //!           3. the workloads of a group share one store, so those that write least come first;
 //!           4. a workload begins only when each member has applied the writes of the one before.
-//! Never     knows a goal.
 
 use std::cell::Cell;
 use std::path::Path;

@@ -4,7 +4,6 @@
 //! Owns      the start of the server, and the metrics and failures of its workloads.
 //! Holds     1. a workload runs only if the plan has it, and for a bounded time;
 //!           2. a workload gives all its metrics for a round, or a failure.
-//! Never     compares servers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -5,7 +5,6 @@
 //! Holds     1. a store is filled once and lasts through all rounds. Its member runs only in its server's turn;
 //!           2. each workload but `kube-start` finds the data file in the page cache;
 //!           3. the bytes of `kube-disk` include a clean stop, so a server cannot defer them past the window.
-//! Never     knows a goal.
 
 use std::cell::RefCell;
 use std::io::{Read as _, Write as _};

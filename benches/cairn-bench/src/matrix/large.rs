@@ -4,7 +4,6 @@
 //! Owns      the groups `large` and `disk`.
 //! Holds     1. memory is read before anything but the load has run;
 //!           2. a store must have all its keys after each restart.
-//! Never     knows a goal.
 
 use std::time::{Duration, Instant};
 

@@ -3,7 +3,6 @@
 //!
 //! Owns      the group `leases`.
 //! Holds     leases that should end together are renewed in one burst, so the time of their grants does not count.
-//! Never     knows a goal.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};

@@ -3,7 +3,6 @@
 //!
 //! Owns      the groups `lists` and `guards`.
 //! Holds     every list must have all its pairs.
-//! Never     knows a goal.
 
 use std::cell::Cell;
 

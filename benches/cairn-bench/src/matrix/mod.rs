@@ -5,7 +5,6 @@
 //! Holds     1. one server runs at a time, and they take turns within each group, so that a change on the machine
 //!              affects all;
 //!           2. a failure costs only the metrics that depend on it.
-//! Never     knows what a workload does.
 
 mod catalog;
 mod clusters;

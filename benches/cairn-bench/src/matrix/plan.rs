@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The flags of the matrix, and the plan of a run that follows from them.
-//!
-//! Owns      the three sizes of a run, and the defaults of each.
-//! Never     knows the sizes of a workload's data.
 
 use std::ops::RangeInclusive;
 use std::path::PathBuf;

@@ -4,7 +4,6 @@
 //! Owns      medians, ratios and whether goals are met.
 //! Holds     1. a metric in which the server under test is behind says so, whatever its goal is;
 //!           2. an unreliable median is marked, and no ratio or verdict rests on it.
-//! Never     measures.
 
 use std::time::Duration;
 

@@ -3,7 +3,6 @@
 //!
 //! Owns      the groups `writes` and `reads`.
 //! Holds     a get must find its pair, and an update must pass its compare.
-//! Never     knows a goal.
 
 use std::cell::Cell;
 

@@ -7,7 +7,6 @@
 //!
 //! Owns      the length of its schedule, and its latencies by kind of request.
 //! Holds     it never retries a request that fails, so each refusal counts.
-//! Never     knows what else the server does.
 
 use std::future::pending;
 use std::slice;

@@ -4,7 +4,6 @@
 //! Owns      the group `watches`, and the streams of any workload's watchers.
 //! Holds     1. a measurement ends only when every event has arrived, and its CPU time includes the puts;
 //!           2. writers are at most [`PUTS_AHEAD`] puts ahead of the watchers, so a slow server ends in time too.
-//! Never     knows a goal.
 
 use std::cell::RefCell;
 use std::time::{Duration, Instant};

@@ -5,7 +5,6 @@
 //! Holds     1. a group is an unbroken run of one writer, in which the clock has not stepped. So its name gives
 //!              retention and the search for a time all that the names of its segments did;
 //!           2. two writers that see the same segments find the same groups.
-//! Never     reads or removes an object.
 
 use super::{
     catalog::LineCatalog,

@@ -5,7 +5,6 @@
 //! Holds     1. a point has the leases and users of the last update before it, and knows if that may be outdated;
 //!           2. every lease that a key of the point names exists;
 //!           3. its memory follows the number of changes since the base, and holds no value.
-//! Never     fetches an object.
 
 use super::{catalog::Route, times::CLOCK_SKEW_MS_MAX};
 use crate::mutants::planted;

@@ -7,7 +7,6 @@
 //! Holds     1. the leader's marks decide. The search widens until it has read some from both sides of the time;
 //!           2. it compares no times across a step back of the clock;
 //!           3. a time that the names pass twice is refused.
-//! Never     fetches an object itself.
 
 use super::{
     catalog::{LineCatalog, Route},

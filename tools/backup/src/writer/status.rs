@@ -4,7 +4,6 @@
 //! Owns      the newest point that can be restored.
 //! Holds     1. the point advances only while a base and all later segments are in the target;
 //!           2. an error is reported when it begins or changes, and when it ends.
-//! Never     decides what to do about an error.
 
 use crate::{
     archive::{

@@ -3,7 +3,6 @@
 //!
 //! Owns      the record that every answer is compared with, and the ways in which a history forks.
 //! Holds     the marks of its times come from the daemon's own `Timeline`.
-//! Never     looks at a backup.
 
 use crate::clock::{LeaderClock, Step, TrueTime};
 use bytes::Bytes;

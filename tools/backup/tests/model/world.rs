@@ -3,7 +3,6 @@
 //!
 //! Owns      the events, and how likely each is. `CAIRN_TRACE=1` prints them.
 //! Holds     all chance comes from the seed.
-//! Never     reads a backup: `reads` does.
 
 use crate::{
     Counts,

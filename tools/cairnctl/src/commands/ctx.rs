@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `ctx`: changes and lists the contexts.
-//!
-//! Owns      what these commands print.
-//! Never     connects to a member.
 
 use super::{CommandAction, CommandSpec, Invocation, settings};
 use crate::{

@@ -1,7 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `get`, `put`, `del` and `compaction`.
-//!
-//! Owns      the requests that their arguments make, for transactions too, and how the answers are printed.
 
 use super::{Invocation, range_of, revision_flag, undo};
 use crate::{

@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `snapshot`: a member's data in a file, and what is in it.
-//!
-//! Owns      the flags and outputs of `save`, `status` and `convert`.
-//! Never     knows the file: `image` does.
 
 use super::{CommandAction, CommandSpec, Invocation, migrate::any_member, restore};
 use crate::{

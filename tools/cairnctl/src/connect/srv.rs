@@ -3,7 +3,6 @@
 //!
 //! Owns      the names of the two services.
 //! Holds     `--endpoints` stays as it is if no usable record is left.
-//! Never     connects to a member.
 
 use crate::{
     failure::{Failure, Outcome},

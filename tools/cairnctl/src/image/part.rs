@@ -5,7 +5,6 @@
 //! Holds     1. a file has its name once it is whole and durable, and not before;
 //!           2. one command at a time writes a part. It replaces what a killed command has left;
 //!           3. after a failure, SIGINT or SIGTERM, a guarded command leaves no part.
-//! Never     knows what the file contains.
 
 use super::{dir_of, failed};
 use crate::{

@@ -4,7 +4,6 @@
 //! Owns      the ids of the new cluster, its first state, and the verification of the result.
 //! Holds     1. members made from the same store with the same flags begin with the same state at the same index;
 //!           2. a directory gets its name only after its files have been read again.
-//! Never     reads a source.
 
 use std::path::Path;
 

@@ -3,7 +3,6 @@
 //!
 //! Owns      how a single pair is printed.
 //! Holds     a missing key is a result and not a failure; standard error says so.
-//! Never     lists more than one key.
 
 use std::cell::Cell;
 

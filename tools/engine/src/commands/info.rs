@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `engine info`: what a store is, without walking its trees.
-//!
-//! Owns      the stats from the file header, the space map and the WAL.
-//! Never     reads a tree below its root.
 
 use std::cell::Cell;
 use std::fs;

@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The summary of a WAL, for several commands.
-//!
-//! Owns      the check of a WAL against its store, and the WAL's stats.
-//! Never     reads a record.
 
 use std::collections::BTreeSet;
 use std::path::Path;

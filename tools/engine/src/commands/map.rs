@@ -3,7 +3,6 @@
 //!
 //! Owns      the state of each page in the newest checkpoint and the two before it.
 //! Holds     every page has exactly one state, so the page counts add up to the file.
-//! Never     draws: `picture` does.
 
 use std::fs;
 use std::path::Path;

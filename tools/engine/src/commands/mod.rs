@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The commands, one file each.
-//!
-//! Owns      what several commands share: the system's files, and the trees of a store.
-//! Never     reads a flag that `cli` does not have.
 
 pub(crate) mod backup;
 pub(crate) mod bench;

@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `engine pages`: every extent that the trees use.
-//!
-//! Owns      one line for each extent.
-//! Never     shows the content of a page: `page` does.
 
 use cairn_engine::Error;
 use cairn_engine::inspect::{Findings, Store, with_store};

@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! How keys, values and changes are printed, and how keys are typed.
-//!
-//! Owns      the fields of a pair, the levels of a key, the range of a prefix.
-//! Never     reads a store.
 
 use bytes::Bytes;
 use cairn_mvcc::{KeyRange, KvRef, RangeEnd, StoredChange};

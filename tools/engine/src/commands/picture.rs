@@ -3,7 +3,6 @@
 //!
 //! Owns      cells, letters and colours.
 //! Holds     a cell shows the state that most of its pages have.
-//! Never     reads a store.
 
 use std::fmt::Write as _;
 

@@ -3,7 +3,6 @@
 //!
 //! Owns      the steps from the first change to a member, a hash or a snapshot of etcd.
 //! Holds     a store that does not become a member is removed when it is dropped.
-//! Never     knows where the changes come from.
 
 use std::collections::BTreeMap;
 use std::io::Write;

@@ -4,7 +4,6 @@
 //! Owns      that change, and the list of the roles that each user had.
 //! Holds     1. it depends only on the store, so all members of a new cluster make the same change;
 //!           2. no token from before is valid afterwards.
-//! Never     decides whether it is needed.
 
 use cairn_core::auth::{Auth, RecordWrite, records};
 use cairn_mvcc::{Batch, SmallTree};

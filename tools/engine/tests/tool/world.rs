@@ -4,7 +4,6 @@
 //! Owns      a temporary directory with a store in `store/member` and its WAL.
 //! Holds     1. the same calls make the same store, because ids and salts are fixed;
 //!           2. each entry of the WAL is the request that the store has applied.
-//! Never     runs a server.
 
 use std::collections::BTreeMap;
 use std::fs;

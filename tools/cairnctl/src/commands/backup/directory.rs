@@ -3,7 +3,6 @@
 //!
 //! Owns      the notes that hold some of them, and the lock on the directory.
 //! Holds     only a checked backup has the name of one.
-//! Never     decides which backup goes.
 
 use crate::failure::{Failure, Outcome};
 use cairn_backup::files::folder::{BackupFile, HOLD_ENDING, is_name, list};

@@ -4,7 +4,6 @@
 //! Owns      the terminal while it runs, its keys, and the pace of its questions.
 //! Holds     1. the terminal is restored at every end, also at a signal;
 //!           2. keys work while the cluster does not answer.
-//! Never     draws: `top_screen` does.
 
 use super::{
     Invocation, check_usage, print_json,

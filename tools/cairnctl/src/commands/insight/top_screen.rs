@@ -3,7 +3,6 @@
 //!
 //! Owns      its views, and where each value is shown.
 //! Holds     it fits 80 by 24, uses a larger terminal, and says everything without colour too.
-//! Never     asks the cluster.
 
 use super::{
     layout::{fitted, fitted_prefix},

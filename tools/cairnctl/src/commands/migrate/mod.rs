@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `migrate`: moves the data of etcd to Cairn, and back.
-//!
-//! Owns      the commands and their flags.
-//! Never     does their work.
 
 mod abort;
 mod audit;

@@ -4,7 +4,6 @@
 //! Owns      the order of the steps, and the reasons to refuse one.
 //! Holds     1. an old member that answers leaves only after the new one votes and answers;
 //!           2. after each step, the voters that answer are a quorum.
-//! Never     asks a member.
 
 use cairn_proto::etcdserverpb::Member;
 

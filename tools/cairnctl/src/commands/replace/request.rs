@@ -3,7 +3,6 @@
 //!
 //! Owns      the search for the old member, and the refusals before the first step.
 //! Holds     a voter counts as the new member only if an earlier run recorded that it replaces the old one.
-//! Never     asks a member.
 
 use super::{intent::ReplaceIntent, plan::MemberProbe};
 use crate::{

@@ -3,7 +3,6 @@
 //!
 //! Owns      their text, and the client URL that is proposed if the operator names none.
 //! Holds     a member listens only at an IP address or at localhost.
-//! Never     asks a member.
 
 use super::{plan::MemberProbe, request::ReplaceRequest};
 use cairn_core::urls::{split_port, split_url};

@@ -3,7 +3,6 @@
 //!
 //! Owns      the flags, and the stop.
 //! Holds     after a signal, the last line reports the backup's progress.
-//! Never     decides what is saved or removed.
 
 mod cluster;
 mod output;

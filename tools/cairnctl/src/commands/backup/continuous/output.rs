@@ -3,7 +3,6 @@
 //!
 //! Owns      the words and the JSON of each event, and the names of the metrics.
 //! Holds     a metrics file that cannot be written ends the command only at its start.
-//! Never     decides what to do about a trouble.
 
 use super::super::metrics::{self, MetricsSource};
 use crate::{
