@@ -37,6 +37,12 @@ fn the_references_say_what_the_programs_and_the_chart_say() {
 }
 
 #[test]
+fn each_command_and_flag_of_the_released_docs_still_exists() {
+    let programs = [tools::cairn(), tools::cairnctl(), tools::engine(), tools::cairn_bench()];
+    run("python3 -B tools/manual/released_commands.py", &programs).unwrap_or_else(|text| panic!("{text}"));
+}
+
+#[test]
 fn the_charts_show_the_figures_of_their_tables() {
     run("python3 -B benches/cairn-bench/chart.py", &["--check"]).unwrap_or_else(|text| panic!("{text}"));
 }
