@@ -88,18 +88,11 @@ pub mod wal;
 mod writequeue;
 
 pub use commit::CommitMeta;
-pub use compression::recode::RecodingGoal;
-pub use compression::selection::IsRepeated;
 pub use cursor::Cursor;
 pub use db::Db;
-pub use dictionaries::DICTIONARIES_MAX;
-pub use dictionaries::codec::plain_len;
-pub use erase::{ErasureStep, PageErasure};
 pub use error::Error;
-pub use error::without_advice;
 pub use options::{Options, PageSourceKind};
 pub use published::Value;
-pub use recheck::rechecking;
 pub use schema::{InstallId, TreeDef, TreeKind};
 pub use txn::WriteTxn;
 pub use view::View;
@@ -108,7 +101,13 @@ pub use view::View;
 #[doc(hidden)]
 pub use {
     commit::{CheckpointSeq, CommitSeq, OWNER_META_BYTES_MAX},
+    compression::recode::RecodingGoal,
+    compression::selection::IsRepeated,
     db::CheckpointReason,
+    dictionaries::DICTIONARIES_MAX,
+    dictionaries::codec::plain_len,
+    erase::{ErasureStep, PageErasure},
+    error::without_advice,
     error::{BrokenTransfer, Corruption, FormatMismatch, IoFailure, Result},
     fold::PurgeRequest,
     locktimes::{HOLD_ENTRIES_MAX, HoldStats, LONG_HOLD_NS, LockKind, LockStats, Stopwatch},
@@ -117,6 +116,7 @@ pub use {
     options::Growth,
     prefetch::READS_TOGETHER,
     readahead::load_together,
+    recheck::rechecking,
     recover::{RecoveryReport, lock as lock_store},
     schema::{AppendKey, DICTIONARIES, Schema, TREES_MAX},
     scrub::{Damage, Scrub, ScrubStep},
@@ -125,4 +125,5 @@ pub use {
 };
 
 /// Whether the engine was built with debug assertions. The crates that are built without any put theirs behind this.
+#[doc(hidden)]
 pub const HAS_DEBUG_ASSERTIONS: bool = cfg!(debug_assertions);

@@ -82,10 +82,6 @@ pub use database::{
     Condition, Database, DatabaseError, Entries, Entry, KeyChange, KeyHistory, Keys, Snapshot, Transaction,
     Watcher,
 };
-pub use kept::ChangeSize;
-pub use kv::is_mostly_key;
-pub use salvage::{KeyLoss, SalvagePlan, StoreLoss};
-pub use write_memory::change_bytes;
 
 // Cairn's other crates need these. They are no part of the documented API, and may change in any release.
 #[doc(hidden)]
@@ -98,8 +94,10 @@ pub use {
     history::{HistoryBudget, HistoryDone},
     holds::RevisionHold,
     inspect::{ContentCheck, InspectedStore},
+    kept::ChangeSize,
     keyset::KeySet,
     kv::KvRef,
+    kv::is_mostly_key,
     load::{LoadError, Loader},
     meters::{AdmitExcess, Excess, Meter, Meters, PrefixUsage},
     ops::{
@@ -116,10 +114,12 @@ pub use {
     purge::{PurgeBudget, PurgeProgress},
     read::Reader,
     revision::Revision,
+    salvage::{KeyLoss, SalvagePlan, StoreLoss},
     scheduler::ReadScheduler,
     share::Share,
     store::Store,
     stream::{RangeChunk, RangeStream, RangeTotals},
     sweep::{PurgeWorker, SweepProgress},
     trees::{SCHEMA, SmallTree},
+    write_memory::change_bytes,
 };

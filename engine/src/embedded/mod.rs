@@ -37,12 +37,16 @@ use crate::commit::CommitSeq;
 use crate::error::{Error, Result};
 use crate::options::Options;
 use crate::wal::{Entry, Record};
+#[doc(hidden)]
 pub use files::{EMBEDDED_TERM, EmbeddedKind, StoreFiles, check_embedded_log};
 pub use read::{RevisionScan, RevisionView};
+#[doc(hidden)]
 pub use revision_log::replay_revisions;
 use revision_log::{COMPACT, WRITE, purge};
+#[doc(hidden)]
 pub use revision_tree::REVISION_SCHEMA;
 use revision_tree::key_of;
+#[doc(hidden)]
 pub use upkeep::{Maintenance, MaintenanceStep, UpkeepThread};
 
 /// A checkpoint only appends to the tree, so small ones write no more than large ones. With them the WAL soon uses its
