@@ -32,8 +32,8 @@ mod types;
 pub use cairn_core::{
     AutoCompaction, ClusterId, MemberId, RpcError, boot::StartMode, command::CommandKind, state::LeaseChanges,
 };
-pub use handle::Member;
-pub use handle::{Forwarder, offline};
+pub use handle::{Member, offline};
+pub use peer::forwarding::forwarder::Forwarder;
 pub use peer::forwarding::watch::{MovableWatch, WatchEvent};
 pub use peer::transport::callback::{CALLBACK_PREFACE, CallbackQueue, accept_callback};
 pub use peer::transport::connection::probe_http2;

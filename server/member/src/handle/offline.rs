@@ -1,9 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Operations on the data directory of a member that is not running.
-//!
-//! Owns      the list of these operations.
-//! Holds     an operation that changes the directory locks it first.
-//! Never     starts a member.
+//! Operations on the data directory of a member that is not running. One that changes the directory locks it first.
 
 use crate::{
     settings::options::MemberOptions, storage::disk::datadir::DataDir, types::start_error::StartError,

@@ -8,6 +8,7 @@
 pub mod client;
 pub(crate) mod forwarding;
 pub mod replication;
+mod requests;
 pub mod server;
 pub(crate) mod table;
 pub mod transport;

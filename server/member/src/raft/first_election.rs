@@ -4,53 +4,56 @@
 //! Owns      the ticks that are skipped once there is another member to vote.
 //! Never     starts an election: the rest of the wait is as random as ever.
 
-use crate::state::shared::SharedState;
+use crate::{handle::Member, state::shared::SharedState};
 use cairn_core::replica::Input;
 use std::time::Duration;
 use tracing::info;
 
 const POLL: Duration = Duration::from_millis(50);
 
-/// Skips most of the first wait for a leader. `fresh` says that this start made the member.
-pub(crate) async fn advance_ticks(shared: &SharedState, wanted: bool, fresh: bool) {
-    let election_ticks = shared.options.election_ticks();
-    let peer_timeout = shared.options.peer_timeouts().silence();
-    let known = async {
-        // A member that has data, but has applied nothing yet, knows no other member.
-        while !shared.cluster.has_peers() && shared.cluster.view().members.is_empty() {
-            tokio::time::sleep(POLL).await;
+impl Member {
+    /// Skips most of the first wait for a leader. `fresh` says that this start made the member.
+    pub async fn advance_ticks(&self, wanted: bool, fresh: bool) {
+        let shared = &self.shared;
+        let election_ticks = shared.options.election_ticks();
+        let peer_timeout = shared.options.peer_timeouts().silence();
+        let known = async {
+            // A member that has data, but has applied nothing yet, knows no other member.
+            while !shared.cluster.has_peers() && shared.cluster.view().members.is_empty() {
+                tokio::time::sleep(POLL).await;
+            }
+        };
+        tokio::select! {
+            _ = tokio::time::timeout(peer_timeout, known) => {}
+            _ = shared.life.wait_ended() => return,
         }
-    };
-    tokio::select! {
-        _ = tokio::time::timeout(peer_timeout, known) => {}
-        _ = shared.life.wait_ended() => return,
-    }
-    // A new view is published before its members are in the table of peers.
-    let has_others = shared.cluster.view().members.iter().any(|member| member.id != shared.member_id.0);
-    if !has_others && !shared.cluster.has_peers() {
-        // A member that is alone starts an election at once.
-        return log_ticks(
-            shared,
-            "started as single-node; fast-forwarding election ticks",
-            election_ticks.saturating_sub(1),
-        );
-    }
-    if !wanted {
-        return info!("election-ticks" = election_ticks, "skipping initial election tick advance");
-    }
-    let connected = async {
-        while shared.peers.counts().1 == 0 {
-            tokio::time::sleep(POLL).await;
+        // A new view is published before its members are in the table of peers.
+        let has_others = shared.cluster.view().members.iter().any(|member| member.id != shared.member_id.0);
+        if !has_others && !shared.cluster.has_peers() {
+            // A member that is alone starts an election at once.
+            return log_ticks(
+                shared,
+                "started as single-node; fast-forwarding election ticks",
+                election_ticks.saturating_sub(1),
+            );
         }
-    };
-    tokio::select! {
-        connected = tokio::time::timeout(peer_timeout, connected) => if connected.is_err() { return },
-        _ = shared.life.wait_ended() => return,
+        if !wanted {
+            return info!("election-ticks" = election_ticks, "skipping initial election tick advance");
+        }
+        let connected = async {
+            while shared.peers.counts().1 == 0 {
+                tokio::time::sleep(POLL).await;
+            }
+        };
+        tokio::select! {
+            connected = tokio::time::timeout(peer_timeout, connected) => if connected.is_err() { return },
+            _ = shared.life.wait_ended() => return,
+        }
+        let ticks = election_ticks.saturating_sub(if fresh { 1 } else { 2 });
+        log_ticks(shared, "initialized peer connections; fast-forwarding election ticks", ticks);
+        // A closed queue means that the member ends.
+        shared.queues.replica.push(Input::FastForward { ticks: ticks as usize }.into()).ok();
     }
-    let ticks = election_ticks.saturating_sub(if fresh { 1 } else { 2 });
-    log_ticks(shared, "initialized peer connections; fast-forwarding election ticks", ticks);
-    // A closed queue means that the member ends.
-    shared.queues.replica.push(Input::FastForward { ticks: ticks as usize }.into()).ok();
 }
 
 fn log_ticks(shared: &SharedState, message: &str, ticks: u64) {

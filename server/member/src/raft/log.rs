@@ -6,13 +6,10 @@
 //! Never     continues after a failed write, unless it only lacked disk space or a file descriptor: the member ends, and
 //!           recovers from the WAL.
 
-use crate::{
-    state::{
-        CheckpointMessage, Lifecycle, RaftStatus, ThreadQueues,
-        threads::{GuardedStage, IDLE},
-    },
-    storage::disk::files::MemberDisk,
-    types::observer::Observer,
+use crate::state::{
+    CheckpointMessage,
+    shared::SharedState,
+    threads::{GuardedStage, IDLE},
 };
 use cairn_core::replica::Input;
 use cairn_engine::{Error, wal::Wal};
@@ -31,17 +28,8 @@ const MARKER_LAG: Duration = Duration::from_millis(10);
 /// The pause before the next try on a full disk, or without a free file descriptor.
 const SHORTAGE_RETRY: Duration = Duration::from_millis(200);
 
-/// The parts of the member that the WAL's stage uses.
-pub(crate) struct LogParts {
-    pub observer: Arc<dyn Observer>,
-    pub raft: Arc<RaftStatus>,
-    pub queues: Arc<ThreadQueues>,
-    pub life: Arc<Lifecycle>,
-    pub disk: Arc<MemberDisk>,
-}
-
 struct LogStage {
-    parts: LogParts,
+    shared: Arc<SharedState>,
     requests: Vec<()>,
     /// When to seal the newest batch. `None` if it is sealed.
     seal_at: Option<Instant>,
@@ -68,38 +56,42 @@ impl MarkerPace {
     }
 }
 
-pub(crate) fn start(parts: LogParts) {
-    let queues = parts.queues.clone();
-    let life = parts.life.clone();
+pub(crate) fn start(shared: &Arc<SharedState>) {
+    let life = shared.life.clone();
     let marker_pace = MarkerPace::default();
-    let stage =
-        LogStage { parts, requests: Vec::new(), seal_at: None, marker_pace, is_marker_failing: false };
-    queues.log.start(Box::new(GuardedStage { name: "log", life, stage }), NextTurn::Now);
+    let stage = LogStage {
+        shared: shared.clone(),
+        requests: Vec::new(),
+        seal_at: None,
+        marker_pace,
+        is_marker_failing: false,
+    };
+    shared.queues.log.start(Box::new(GuardedStage { name: "log", life, stage }), NextTurn::Now);
 }
 
 impl Stage for LogStage {
     fn turn(&mut self, _: Runner) -> NextTurn {
-        let parts = &self.parts;
+        let shared = &self.shared;
         // The queue is emptied before the sync, so an append that the sync misses leaves a request for the next turn.
         self.requests.clear();
-        let is_open = parts.queues.log.drain(&mut self.requests);
+        let is_open = shared.queues.log.drain(&mut self.requests);
         // After a failure nothing more is written: the next start recovers from what is durable.
-        if parts.life.has_failed() {
+        if shared.life.has_failed() {
             return NextTurn::Never;
         }
         if !is_open {
-            sync(parts);
-            seal(parts);
+            sync(shared);
+            seal(shared);
             self.mark_end();
             return NextTurn::Never;
         }
         if !self.requests.is_empty() {
-            if let Some((batch, ended)) = sync(parts) {
+            if let Some((batch, ended)) = sync(shared) {
                 self.seal_at = Some(ended + QUIET);
                 if self.marker_pace.is_due_after(ended) {
                     self.mark_end();
                 }
-                let queues = &self.parts.queues;
+                let queues = &self.shared.queues;
                 // The replica's turn may commit entries. This thread then applies them, and wakes no other.
                 queues.log.end_turn_soon();
                 // A closed queue means that the member ends, and then no stage needs this message.
@@ -107,7 +99,7 @@ impl Stage for LogStage {
             }
         } else if self.seal_at.is_some_and(|time| time <= Instant::now()) {
             self.seal_at = None;
-            seal(parts);
+            seal(shared);
             self.mark_end();
         }
         NextTurn::At(self.seal_at.unwrap_or_else(|| Instant::now() + IDLE))
@@ -116,7 +108,7 @@ impl Stage for LogStage {
 
 impl LogStage {
     fn mark_end(&mut self) {
-        let marked = self.parts.disk.watch_log_write(Instant::now(), Wal::mark_end);
+        let marked = self.shared.disk.watch_log_write(Instant::now(), Wal::mark_end);
         if let Err(error) = &marked
             && !self.is_marker_failing
         {
@@ -127,44 +119,44 @@ impl LogStage {
 }
 
 /// Returns the number of the newest durable batch and the end of its sync, or `None` if the member has failed.
-fn sync(parts: &LogParts) -> Option<(u64, Instant)> {
+fn sync(shared: &SharedState) -> Option<(u64, Instant)> {
     let started = Instant::now();
     let mut failures: u32 = 0;
     let mut lacks_descriptor = false;
     loop {
         let is_first_attempt = failures == 0 && !lacks_descriptor;
         let attempt_began = if is_first_attempt { started } else { Instant::now() };
-        let (synced, ended) = parts.disk.time_log_write(attempt_began, Wal::sync);
+        let (synced, ended) = shared.disk.time_log_write(attempt_began, Wal::sync);
         match synced {
             Ok(point) => {
-                parts.disk.space.set_log_waits(false);
-                parts.disk.space.reserves.log_failed(0);
-                parts.observer.wal_synced((ended - started).as_secs_f64());
-                parts.raft.syncs.lock().record(point.last_index, started..ended);
-                parts.disk.db.log_durable(point.last_index);
+                shared.disk.space.set_log_waits(false);
+                shared.disk.space.reserves.log_failed(0);
+                shared.observer.wal_synced((ended - started).as_secs_f64());
+                shared.raft.syncs.lock().record(point.last_index, started..ended);
+                shared.disk.db.log_durable(point.last_index);
                 return Some((point.batch_no.0, ended));
             }
             // The next try may take room from the reserve.
             Err(Error::NoSpace { .. }) if failures == 0 => {
                 failures = 1;
-                parts.disk.space.reserves.log_failed(failures);
+                shared.disk.space.reserves.log_failed(failures);
             }
             // Nothing is lost: the appended entries stay queued, and no new write that takes room is admitted.
             Err(error @ Error::NoSpace { .. }) => {
-                parts.disk.space.set_log_waits(true);
-                parts.disk.measure_space(0);
+                shared.disk.space.set_log_waits(true);
+                shared.disk.measure_space(0);
                 // The checkpointer knows what can be given back.
-                parts.queues.checkpointer.extend([CheckpointMessage::Checkpoint]);
-                if parts.life.is_ended() {
-                    parts.life.fail(error);
+                shared.queues.checkpointer.extend([CheckpointMessage::Checkpoint]);
+                if shared.life.is_ended() {
+                    shared.life.fail(error);
                     return None;
                 }
                 std::thread::sleep(SHORTAGE_RETRY);
                 failures = failures.saturating_add(1);
-                parts.disk.space.reserves.log_failed(failures);
+                shared.disk.space.reserves.log_failed(failures);
             }
             // The entries stay queued here too. To the other members, this one looks as if its disk hung.
-            Err(error @ Error::TooManyOpenFiles { .. }) if !parts.life.is_ended() => {
+            Err(error @ Error::TooManyOpenFiles { .. }) if !shared.life.is_ended() => {
                 if !lacks_descriptor {
                     warn!(%error, "writes wait for a free file descriptor");
                 }
@@ -172,19 +164,19 @@ fn sync(parts: &LogParts) -> Option<(u64, Instant)> {
                 std::thread::sleep(SHORTAGE_RETRY);
             }
             Err(error) => {
-                parts.life.fail(parts.disk.failure_of(error));
+                shared.life.fail(shared.disk.failure_of(error));
                 return None;
             }
         }
     }
 }
 
-fn seal(parts: &LogParts) {
-    let (sealed, _) = parts.disk.time_log_write(Instant::now(), Wal::seal);
+fn seal(shared: &SharedState) {
+    let (sealed, _) = shared.disk.time_log_write(Instant::now(), Wal::seal);
     match sealed {
         Ok(()) => {}
         Err(Error::NoSpace { .. } | Error::TooManyOpenFiles { .. }) => {}
-        Err(error) => parts.life.fail(parts.disk.failure_of(error)),
+        Err(error) => shared.life.fail(shared.disk.failure_of(error)),
     }
 }
 

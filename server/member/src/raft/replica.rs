@@ -9,20 +9,12 @@
 
 use super::gather::{WriteGatherer, is_small_batch};
 use crate::{
-    peer::table::Peers,
-    scheduling::admission::AdmissionQueue,
-    settings::options::MemberOptions,
+    peer::replication::snapshot::start_transfer,
     state::{
-        ClusterState, Lifecycle, LocalProposal, RaftStatus, ReadWaiter, ReplicaInput, ReplicaMessage,
-        ReplyTo, StateMessage, ThreadQueues, threads::GuardedStage,
+        LocalProposal, ReadWaiter, ReplicaInput, ReplicaMessage, ReplyTo, StateMessage, shared::SharedState,
+        threads::GuardedStage,
     },
-    storage::disk::files::MemberDisk,
-    types::{
-        MemberClock,
-        observer::{EndReason, Observer},
-        stages::RequestStage,
-        wall_s,
-    },
+    types::{observer::EndReason, stages::RequestStage, wall_s},
 };
 use cairn_core::{
     EntryId, LogIndex, MemberId, RETRY_ELSEWHERE, Term,
@@ -52,24 +44,8 @@ const RECENT_ENTRIES: u64 = 64;
 /// A tick that comes this late shows that the process gets too little CPU time.
 const LATE_TICK: Duration = Duration::from_millis(200);
 
-/// The parts of the member that the replica's stage uses.
-pub(crate) struct ReplicaParts {
-    pub options: Arc<MemberOptions>,
-    pub observer: Arc<dyn Observer>,
-    pub clock: MemberClock,
-    pub raft: Arc<RaftStatus>,
-    pub peers: Arc<Peers>,
-    pub queues: Arc<ThreadQueues>,
-    pub admission: Arc<AdmissionQueue>,
-    pub cluster: Arc<ClusterState>,
-    pub life: Arc<Lifecycle>,
-    /// Begins to send a peer the newest checkpoint, and returns at once.
-    pub send_snapshot: Box<dyn Fn(MemberId) + Send>,
-    pub disk: Arc<MemberDisk>,
-}
-
 struct ReplicaStage {
-    parts: ReplicaParts,
+    shared: Arc<SharedState>,
     replica: MemberReplica,
     tick: Duration,
     next_tick: Instant,
@@ -113,13 +89,12 @@ impl InputBatch {
     }
 }
 
-pub(crate) fn start(parts: ReplicaParts, replica: MemberReplica) {
-    let queues = parts.queues.clone();
-    let life = parts.life.clone();
-    let tick = Duration::from_millis(parts.options.heartbeat_ms);
+pub(crate) fn start(shared: &Arc<SharedState>, replica: MemberReplica) {
+    let life = shared.life.clone();
+    let tick = Duration::from_millis(shared.options.heartbeat_ms);
     let next_tick = Instant::now() + tick;
     let stage = ReplicaStage {
-        parts,
+        shared: shared.clone(),
         replica,
         tick,
         next_tick,
@@ -133,26 +108,26 @@ pub(crate) fn start(parts: ReplicaParts, replica: MemberReplica) {
         effects: Effects::default(),
     };
     let stage = GuardedStage { name: "replica", life, stage };
-    queues.replica.start(Box::new(stage), NextTurn::At(next_tick));
+    shared.queues.replica.start(Box::new(stage), NextTurn::At(next_tick));
 }
 
 impl Stage for ReplicaStage {
     fn turn(&mut self, runner: Runner) -> NextTurn {
-        let is_open = self.parts.queues.replica.drain(&mut self.messages);
+        let is_open = self.shared.queues.replica.drain(&mut self.messages);
         if runner == Runner::Guest && !self.is_short_turn() {
             // The messages stay in `self.messages`, ahead of those that the pool's turn will add.
             return NextTurn::Now;
         }
         let mut batch = sort(&mut self.messages, std::mem::take(&mut self.spare_batch));
         let now = Instant::now();
-        let now_ms = self.parts.clock.ms_at(now);
-        if self.parts.options.is_witness {
+        let now_ms = self.shared.clock.ms_at(now);
+        if self.shared.options.is_witness {
             batch
                 .inputs
                 .retain(|input| !matches!(input, Input::Received(message) if begins_campaign(message)));
         }
         self.gather(now, &mut batch);
-        time_batch(&self.parts, &self.replica, &batch, now, self.next_tick + self.tick);
+        time_batch(&self.shared, &self.replica, &batch, now, self.next_tick + self.tick);
         self.replica.set_time(wall_s().cast_signed());
         self.take_in(now, now_ms, &mut batch);
         self.answer_queries(now_ms, &mut batch);
@@ -160,13 +135,13 @@ impl Stage for ReplicaStage {
         // The commit index is published before the state gets the entries up to it.
         self.publish_status();
         self.publish_health();
-        perform(&self.parts, &mut self.effects);
+        perform(&self.shared, &mut self.effects);
         failpoint("raftBeforeAdvance");
-        if !is_open || self.parts.life.is_ended() {
+        if !is_open || self.shared.life.is_ended() {
             self.close();
             return NextTurn::Never;
         }
-        let due = self.replica.due_ms().map(|ms| self.parts.clock.instant_at(ms));
+        let due = self.replica.due_ms().map(|ms| self.shared.clock.instant_at(ms));
         NextTurn::At(due.into_iter().chain(self.gatherer.deadline()).fold(self.next_tick, Instant::min))
     }
 }
@@ -174,7 +149,7 @@ impl Stage for ReplicaStage {
 impl ReplicaStage {
     /// Returns whether the messages are few and small, and neither this member nor a sender is far behind.
     fn is_short_turn(&self) -> bool {
-        let last = self.parts.disk.wal.last_index();
+        let last = self.shared.disk.wal.last_index();
         let is_recent = |index: u64| last <= index + RECENT_ENTRIES;
         let is_behind = |id| self.replica.progress().any(|(peer, index)| peer == id && !is_recent(index));
         let size = |message: &ReplicaMessage| match message {
@@ -186,7 +161,7 @@ impl ReplicaStage {
             }
             _ => None,
         };
-        is_recent(self.parts.raft.applied_index.load(Ordering::Relaxed))
+        is_recent(self.shared.raft.applied_index.load(Ordering::Relaxed))
             && is_small_batch(self.messages.iter().map(|message| size(message).unwrap_or(u32::MAX as usize)))
             // A failpoint may sleep.
             && !failpoints::any_set()
@@ -194,7 +169,7 @@ impl ReplicaStage {
 
     /// Keeps the proposals of a batch back while they should wait, and adds those that have waited enough.
     fn gather(&mut self, now: Instant, batch: &mut InputBatch) {
-        if self.replica.leadership().leads && self.parts.raft.gathers_writes.load(Ordering::Relaxed) {
+        if self.replica.leadership().leads && self.shared.raft.gathers_writes.load(Ordering::Relaxed) {
             batch.proposals.iter().for_each(|proposal| self.gatherer.add(now, proposal.data.len()));
             for input in batch.inputs.extract_if(.., |input| !forwarded_entries(input).is_empty()) {
                 for entry in forwarded_entries(&input) {
@@ -205,7 +180,7 @@ impl ReplicaStage {
         }
         append_moving(&mut self.proposals, std::mem::take(&mut batch.proposals));
         let must_wait = self.gatherer.should_wait(now);
-        self.parts.raft.is_gathering.store(self.gatherer.is_steady(), Ordering::Relaxed);
+        self.shared.raft.is_gathering.store(self.gatherer.is_steady(), Ordering::Relaxed);
         if !must_wait {
             batch.proposals = std::mem::take(&mut self.proposals);
             batch.inputs.splice(..0, self.forwarded.drain(..));
@@ -219,7 +194,7 @@ impl ReplicaStage {
             failpoint("raftAfterSave");
             step(Input::Durable { batch });
         }
-        let index = self.parts.raft.applied_index.load(Ordering::Acquire);
+        let index = self.shared.raft.applied_index.load(Ordering::Acquire);
         if index > self.applied {
             self.applied = index;
             step(Input::Applied { index });
@@ -235,12 +210,12 @@ impl ReplicaStage {
             step(Input::Propose(std::mem::take(&mut batch.proposals)));
         }
         if now >= self.next_tick {
-            step(Input::HostStatus(host_status(&self.parts, now - self.next_tick)));
+            step(Input::HostStatus(host_status(&self.shared, now - self.next_tick)));
             step(Input::Tick);
-            self.parts.disk.detect_hung_write();
+            self.shared.disk.detect_hung_write();
             let mut poor_successors = self.replica.poor_successors();
-            poor_successors.extend(self.parts.peers.calling_back().iter().map(|id| id.0));
-            *self.parts.raft.poor_successors.lock() = poor_successors;
+            poor_successors.extend(self.shared.peers.calling_back().iter().map(|id| id.0));
+            *self.shared.raft.poor_successors.lock() = poor_successors;
             if let Some(reason) = self.replica.take_handover() {
                 warn!(%reason, "the leader hands over to another voter");
             }
@@ -269,27 +244,27 @@ impl ReplicaStage {
     }
 
     fn publish_status(&mut self) {
-        let parts = &self.parts;
+        let shared = &self.shared;
         let replica = &self.replica;
         if self.effects.removed {
             self.effects.removed = false;
-            parts.life.end(EndReason::Removed);
+            shared.life.end(EndReason::Removed);
         }
         if let Some(leadership) = self.effects.leadership {
             // It compares with the old term and leader, so it comes before they are published.
-            time_election(parts, leadership, replica.is_failing_over());
+            time_election(shared, leadership, replica.is_failing_over());
         }
-        parts.raft.set_committed(replica.committed());
+        shared.raft.set_committed(replica.committed());
         let slowest = replica.progress().map(|(_, matched)| matched).min().unwrap_or(u64::MAX);
-        parts.raft.slowest_follower.store(slowest, Ordering::Release);
-        for removed in parts.cluster.removals.durable(LogIndex(replica.durable_commit())) {
-            parts.peers.notify_removed(removed);
+        shared.raft.slowest_follower.store(slowest, Ordering::Release);
+        for removed in shared.cluster.removals.durable(LogIndex(replica.durable_commit())) {
+            shared.peers.notify_removed(removed);
         }
-        parts.raft.proposals.store((replica.proposals() + self.proposals.len()) as u64, Ordering::Relaxed);
+        shared.raft.proposals.store((replica.proposals() + self.proposals.len()) as u64, Ordering::Relaxed);
     }
 
     fn publish_health(&mut self) {
-        self.parts.raft.commit_stall.store(self.replica.commit_stall(), Ordering::Relaxed);
+        self.shared.raft.commit_stall.store(self.replica.commit_stall(), Ordering::Relaxed);
         let health = self.replica.health();
         if health == self.health {
             return;
@@ -302,12 +277,12 @@ impl ReplicaStage {
             _ => {}
         }
         self.health = health;
-        self.parts.raft.health.send_replace(health);
+        self.shared.raft.health.send_replace(health);
     }
 
     /// Refuses all that waits, and ends the stages that follow.
     fn close(&mut self) {
-        let queues = &self.parts.queues;
+        let queues = &self.shared.queues;
         // The queue is closed first, so no proposal can come behind the last drain and stay without an answer.
         queues.replica.close();
         queues.replica.drain(&mut self.messages);
@@ -315,25 +290,25 @@ impl ReplicaStage {
             self.proposals.drain(..).chain(sort(&mut self.messages, InputBatch::default()).proposals);
         self.effects.refused.extend(unseen.map(|proposal| (proposal.carried, RETRY_ELSEWHERE)));
         self.replica.drain(&mut self.effects);
-        perform(&self.parts, &mut self.effects);
+        perform(&self.shared, &mut self.effects);
         queues.state.close();
         queues.log.close();
     }
 }
 
-fn host_status(parts: &ReplicaParts, tick_delay: Duration) -> HostStatus {
-    let voters = parts.cluster.view().members.voters_and_learners().0;
+fn host_status(shared: &SharedState, tick_delay: Duration) -> HostStatus {
+    let voters = shared.cluster.view().members.voters_and_learners().0;
     let is_connected = |id: &u64| {
-        parts.peers.connected_since(*id).is_some() && parts.peers.inbound.is_connected(MemberId(*id))
+        shared.peers.connected_since(*id).is_some() && shared.peers.inbound.is_connected(MemberId(*id))
     };
     HostStatus {
         is_late: tick_delay >= LATE_TICK,
-        is_receiving: parts.cluster.raft.has_received_part.swap(false, Ordering::Relaxed),
-        is_receiving_snapshot: parts.peers.incoming.slot.poll_link_works(),
-        awaits_checkpoint: parts.cluster.raft.awaits_checkpoint.load(Ordering::Relaxed),
-        has_hung_write: parts.disk.log_write.hangs(),
+        is_receiving: shared.cluster.raft.has_received_part.swap(false, Ordering::Relaxed),
+        is_receiving_snapshot: shared.peers.incoming.slot.poll_link_works(),
+        awaits_checkpoint: shared.cluster.raft.awaits_checkpoint.load(Ordering::Relaxed),
+        has_hung_write: shared.disk.log_write.hangs(),
         connected_voters: voters.into_iter().filter(is_connected).count(),
-        tick_ms: parts.options.heartbeat_ms,
+        tick_ms: shared.options.heartbeat_ms,
     }
 }
 
@@ -390,7 +365,7 @@ fn sort(messages: &mut Vec<ReplicaMessage>, mut sorted: InputBatch) -> InputBatc
 
 /// Ends the wait of proposals in the queue. Reports a leader's heartbeats as late if the turn begins after `late`.
 fn time_batch(
-    parts: &ReplicaParts,
+    shared: &SharedState,
     replica: &MemberReplica,
     sorted: &InputBatch,
     now: Instant,
@@ -400,12 +375,12 @@ fn time_batch(
         stopwatch.enter(RequestStage::Raft, now);
     }
     if now > late {
-        parts.observer.heartbeats_late(replica.progress().skip(1).count());
+        shared.observer.heartbeats_late(replica.progress().skip(1).count());
     }
 }
 
-fn time_commits(parts: &ReplicaParts, effects: &MemberEffects) {
-    let syncs = parts.raft.syncs.lock();
+fn time_commits(shared: &SharedState, effects: &MemberEffects) {
+    let syncs = shared.raft.syncs.lock();
     let now = Instant::now();
     for committed in &effects.committed {
         if let Some(stopwatch) = committed.carried.as_ref().and_then(|context| context.answer.stopwatch()) {
@@ -416,32 +391,32 @@ fn time_commits(parts: &ReplicaParts, effects: &MemberEffects) {
 
 /// Notes when an election should be over, if it began while this member still had a leader. A leadership transfer
 /// causes such an election, and so does a leader's death. A partitioned member loses its leader within the same term.
-fn time_election(parts: &ReplicaParts, now: Leadership, is_failover: bool) {
-    let raft = &parts.raft;
+fn time_election(shared: &SharedState, now: Leadership, is_failover: bool) {
+    let raft = &shared.raft;
     if now.leader == 0 && raft.leader.load(Ordering::Relaxed) != 0 {
         let is_election = is_failover || now.term > raft.term.load(Ordering::Relaxed);
-        let due_ms = if is_election { parts.clock.now_ms() + parts.options.election_ms } else { 0 };
+        let due_ms = if is_election { shared.clock.now_ms() + shared.options.election_ms } else { 0 };
         raft.election_due_ms.store(due_ms, Ordering::Release);
     }
 }
 
-fn perform(parts: &ReplicaParts, effects: &mut MemberEffects) {
+fn perform(shared: &Arc<SharedState>, effects: &mut MemberEffects) {
     if let Some(reason) = effects.failed.take() {
-        parts.life.fail(reason);
+        shared.life.fail(reason);
     }
-    if parts.options.is_witness {
+    if shared.options.is_witness {
         restrict_witness(effects);
     }
     // The sync is requested first, so that it runs while the peers receive the same entries.
     if effects.sync {
         effects.sync = false;
         failpoint("raftBeforeSave");
-        parts.queues.log.extend([()]);
+        shared.queues.log.extend([()]);
     }
     let is_direct = !effects.messages.is_empty() && is_small(&effects.messages);
     let mut pass_on = || {
-        send_to_peers(parts, effects);
-        send_to_state(parts, effects);
+        send_to_peers(shared, effects);
+        send_to_state(shared, effects);
     };
     // A turn may write to the sockets of peers. It never polls a client's connection, whose work may be long.
     if is_direct {
@@ -449,28 +424,28 @@ fn perform(parts: &ReplicaParts, effects: &mut MemberEffects) {
     } else {
         pass_on()
     }
-    respond(parts, effects);
+    respond(shared, effects);
 }
 
-fn send_to_peers(parts: &ReplicaParts, effects: &mut MemberEffects) {
+fn send_to_peers(shared: &Arc<SharedState>, effects: &mut MemberEffects) {
     if !effects.messages.is_empty() {
         if failpoints::ON {
-            let leads = parts.raft.leads.load(Ordering::Acquire);
+            let leads = shared.raft.leads.load(Ordering::Acquire);
             failpoint(if leads { "raftBeforeLeaderSend" } else { "raftBeforeFollowerSend" });
         }
-        let not_sent = parts.peers.dispatch(effects.messages.drain(..));
-        parts.queues.replica.extend(not_sent);
+        let not_sent = shared.peers.dispatch(effects.messages.drain(..));
+        shared.queues.replica.extend(not_sent);
     }
     for peer in effects.snapshots.drain(..) {
-        (parts.send_snapshot)(MemberId(peer));
+        start_transfer(shared, MemberId(peer));
     }
     for (from, reason) in effects.misbehaved.drain(..) {
-        parts.peers.accuse(MemberId(from), reason);
+        shared.peers.accuse(MemberId(from), reason);
     }
 }
 
-fn publish_leadership(parts: &ReplicaParts, leadership: Leadership) {
-    let raft = &parts.raft;
+fn publish_leadership(shared: &SharedState, leadership: Leadership) {
+    let raft = &shared.raft;
     let term_before = raft.term.swap(leadership.term, Ordering::AcqRel);
     assert!(term_before <= leadership.term, "the term goes back: {term_before} to {}", leadership.term);
     let leader_before = raft.leader.swap(leadership.leader, Ordering::AcqRel);
@@ -479,7 +454,7 @@ fn publish_leadership(parts: &ReplicaParts, leadership: Leadership) {
         *raft.elected.lock() = Some(Instant::now());
         raft.leader_changes.fetch_add(1, Ordering::Relaxed);
     }
-    parts.life.knows_leader.send_if_modified(|led| {
+    shared.life.knows_leader.send_if_modified(|led| {
         let is_first_leader = has_leader && !*led;
         *led |= has_leader;
         is_first_leader
@@ -491,40 +466,40 @@ fn publish_leadership(parts: &ReplicaParts, leadership: Leadership) {
     }
 }
 
-fn send_to_state(parts: &ReplicaParts, effects: &mut MemberEffects) {
+fn send_to_state(shared: &SharedState, effects: &mut MemberEffects) {
     let leadership = effects.leadership.take();
     if let Some(leadership) = leadership {
-        publish_leadership(parts, leadership);
+        publish_leadership(shared, leadership);
     }
     let mut committed = None;
     if !effects.committed.is_empty() {
-        time_commits(parts, effects);
+        time_commits(shared, effects);
         committed = Some(StateMessage::Committed(std::mem::take(&mut effects.committed)));
     }
     // The other reads stay in `effects`, and `respond` answers them without a turn of the state.
-    let readable = parts.raft.readable_index.load(Ordering::Acquire);
+    let readable = shared.raft.readable_index.load(Ordering::Acquire);
     let early = effects.reads.extract_if(.., |(index, _)| *index > readable);
     let reads = early.map(|(index, waiters)| StateMessage::Reads(LogIndex(index), waiters));
     let mut messages =
         leadership.map(StateMessage::Leadership).into_iter().chain(committed).chain(reads).peekable();
     if messages.peek().is_some() {
-        parts.queues.state.extend(messages);
+        shared.queues.state.extend(messages);
     }
 }
 
 /// Answers the reads that need not wait for the state, and all that the replica has refused.
-fn respond(parts: &ReplicaParts, effects: &mut MemberEffects) {
+fn respond(shared: &SharedState, effects: &mut MemberEffects) {
     for waiter in effects.reads.drain(..).flat_map(|(_, waiters)| waiters) {
         // The caller may be gone.
         waiter.send(Ok(())).ok();
     }
     let failed = effects.refused.len() as u64;
     let slow = std::mem::take(&mut effects.slow_reads);
-    parts.raft.failed_proposals.fetch_add(failed, Ordering::Relaxed);
-    parts.raft.slow_read_indexes.fetch_add(slow, Ordering::Relaxed);
+    shared.raft.failed_proposals.fetch_add(failed, Ordering::Relaxed);
+    shared.raft.slow_read_indexes.fetch_add(slow, Ordering::Relaxed);
     for (context, error) in effects.refused.drain(..) {
         if let ReplyTo::Client { to, permit, .. } = context.answer {
-            parts.admission.release(permit);
+            shared.proposer.admission.release(permit);
             // The caller may be gone.
             to.send(Err(error)).ok();
         }

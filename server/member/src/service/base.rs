@@ -7,18 +7,18 @@
 //! Never     stops a writer, or changes what the page cache holds.
 
 use super::{
-    history::{CapturedState, HistoryHandler, change_record},
+    history::{CapturedState, change_record},
     image::PERMITS,
     leader_clock::RECENT,
 };
-use crate::{scheduling::pacing::spawn_background, state::shared::SharedState};
+use crate::{handle::Member, scheduling::pacing::spawn_background, state::shared::SharedState};
 use cairn_core::{RpcError, mirror::HALF_COPIED};
 use cairn_engine::io::uncached;
 use cairn_etcd::SaveError;
 use cairn_insight::{BaseResponse, ChangeBatch, EventKind, StateUpdate};
 use cairn_mvcc::InspectedStore;
 use cairn_proto::errors;
-use std::{mem, sync::Arc};
+use std::mem;
 use tokio::{sync::mpsc, task::spawn_blocking};
 use tracing::warn;
 
@@ -29,15 +29,15 @@ const MESSAGES_WAITING_MAX: usize = 4;
 pub(crate) type BaseMessages = mpsc::Receiver<Result<BaseResponse, RpcError>>;
 type BaseSender = mpsc::Sender<Result<BaseResponse, RpcError>>;
 
-impl HistoryHandler {
-    pub(crate) async fn base(self: &Arc<Self>) -> Result<BaseMessages, RpcError> {
+impl Member {
+    pub async fn base(&self) -> Result<BaseMessages, RpcError> {
         let permit = PERMITS.clone().acquire_owned().await.map_err(|_| errors::STOPPED)?;
-        self.linearizer.catch_up().await?;
-        self.leader_clock.refresh(RECENT).await;
-        let handler = self.clone();
+        self.shared.linearizer.catch_up().await?;
+        self.shared.leader_clock.refresh(RECENT).await;
+        let member = self.clone();
         let shared = self.shared.clone();
         let mirror = shared.cluster.view().mirror;
-        let captured = spawn_blocking(move || handler.capture(None)).await.map_err(|_| errors::STOPPED)?;
+        let captured = spawn_blocking(move || member.capture(None)).await.map_err(|_| errors::STOPPED)?;
         let CapturedState { stored, state, history_id, .. } =
             captured.map_err(|error| failed(&shared, error.into()))?;
         if mirror.is_half_copied(state.revision, state.leases.iter().map(|lease| lease.id)) {

@@ -6,88 +6,131 @@
 //! Never     asks a peer, or knows the load: `cairn::insight` adds both.
 
 use super::registry_facts;
-use crate::{state::shared::SharedState, types::printable};
+use crate::{
+    handle::Member,
+    state::{LeaseListener, shared::SharedState},
+    storage::disk::copy_on_write,
+    types::printable,
+};
 use cairn_core::{MemberId, state::members::is_learner};
-use cairn_engine::without_advice;
+use cairn_engine::{
+    io::{self, Fallback},
+    without_advice,
+};
 use cairn_insight::{Alarm, ClusterFacts, DiskFacts, LaggingWatcher, MemberFacts, Role, StoreFacts};
 use cairn_proto::etcdserverpb as pb;
 use std::{path::Path, sync::atomic::Ordering, time::Instant};
 
 const LAGGING_WATCHERS_MAX: usize = 8;
 
-/// Returns the alarms, and the members with only their ids, names, client URLs and the role of learners.
-pub(crate) fn cluster_outline(shared: &SharedState) -> ClusterFacts {
-    let cluster = shared.cluster.view();
-    let members = cluster.members.iter().map(|member| {
-        let role = if is_learner(member) { Role::Learner } else { Role::Unknown };
-        let id = MemberId(member.id).to_string();
-        let name = printable(shared.label_of(member.id));
-        let urls = member.member_attributes.iter().flat_map(|attributes| &attributes.client_urls);
-        MemberFacts {
-            id,
-            name,
-            role: role.into(),
-            client_urls: urls.map(printable).collect(),
+impl Member {
+    /// Returns the alarms, and the members with only their ids, names, client URLs and the role of learners.
+    pub fn cluster_outline(&self) -> ClusterFacts {
+        let shared = &self.shared;
+        let cluster = shared.cluster.view();
+        let members = cluster.members.iter().map(|member| {
+            let role = if is_learner(member) { Role::Learner } else { Role::Unknown };
+            let id = MemberId(member.id).to_string();
+            let name = printable(shared.label_of(member.id));
+            let urls = member.member_attributes.iter().flat_map(|attributes| &attributes.client_urls);
+            MemberFacts {
+                id,
+                name,
+                role: role.into(),
+                client_urls: urls.map(printable).collect(),
+                ..Default::default()
+            }
+        });
+        let alarms = cluster.alarms.list(pb::AlarmType::None as i32).into_iter().map(|alarm| Alarm {
+            kind: alarm.alarm().as_str_name().into(),
+            member_id: MemberId(alarm.member_id).to_string(),
+        });
+        ClusterFacts {
+            cluster_id: shared.cluster_id.to_string(),
+            reported_by: printable(shared.label_of(shared.member_id.0)),
+            members: members.collect(),
+            alarms: alarms.collect(),
             ..Default::default()
         }
-    });
-    let alarms = cluster.alarms.list(pb::AlarmType::None as i32).into_iter().map(|alarm| Alarm {
-        kind: alarm.alarm().as_str_name().into(),
-        member_id: MemberId(alarm.member_id).to_string(),
-    });
-    ClusterFacts {
-        cluster_id: shared.cluster_id.to_string(),
-        reported_by: printable(shared.label_of(shared.member_id.0)),
-        members: members.collect(),
-        alarms: alarms.collect(),
-        ..Default::default()
     }
-}
 
-/// It may wait for the disk.
-pub(crate) fn own_facts(shared: &SharedState) -> MemberFacts {
-    let raft = &shared.raft;
-    let reader = &shared.reads.reader;
-    let (hub, lags) = {
-        let hub = shared.hub();
-        (hub.stats(), hub.lags(LAGGING_WATCHERS_MAX))
-    };
-    let lagging = lags.into_iter().map(|lag| LaggingWatcher {
-        user: printable(&*lag.user.unwrap_or_default()),
-        address: printable(&*lag.address.unwrap_or_default()),
-        key: printable(lag.key),
-        lag_revisions: lag.revisions,
-        is_unread: lag.is_unread,
-    });
-    let leader = raft.leader.load(Ordering::Relaxed);
-    let leases = shared.leases.lessor().len() as u64;
-    let upstream = shared.cluster.routing.upstream();
-    let damage = shared.life.damage.reports().borrow().as_ref().map(|damage| without_advice(damage));
-    let mut facts = MemberFacts {
-        id: shared.member_id.to_string(),
-        version: env!("CARGO_PKG_VERSION").into(),
-        leader_id: if leader == 0 { String::new() } else { MemberId(leader).to_string() },
-        term: raft.term.load(Ordering::Relaxed),
-        applied_index: raft.applied_index.load(Ordering::Relaxed),
-        revision: reader.revision().unwrap_or_default(),
-        compact_revision: reader.compact_revision().unwrap_or_default(),
-        store: Some(store_facts(shared)),
-        disk: Some(disk_facts(shared)),
-        leases,
-        watchers: hub.watchers as u64,
-        lagging_watchers: lagging.collect(),
-        events: shared.journal.events(),
-        health: raft.health().name().into(),
-        forwards_to_id: upstream.map(|upstream| upstream.peer.to_string()).unwrap_or_default(),
-        callback_peer_ids: shared.peers.calling_back().iter().map(MemberId::to_string).collect(),
-        other_cluster_peers: shared.peers.other_clusters.list(Instant::now()).iter().map(printable).collect(),
-        store_damage: printable(damage.unwrap_or_default()),
-        uptime_s: shared.now_ms() / 1000,
-        has_served_snapshot: shared.journal.has_served_snapshot.load(Ordering::Relaxed),
-        ..Default::default()
-    };
-    registry_facts::add_to_member(shared, &mut facts);
-    facts
+    /// Returns the outline, and all else that is the same on every member.
+    pub fn shared_facts(&self) -> ClusterFacts {
+        let mut facts = self.cluster_outline();
+        registry_facts::add_to_cluster(&self.shared, &mut facts);
+        facts.waives_backup = self.shared.backups.history_record().backups_forgotten > 0;
+        facts
+    }
+
+    /// It may wait for the disk.
+    pub fn own_facts(&self) -> MemberFacts {
+        let shared = &self.shared;
+        let raft = &shared.raft;
+        let reader = &shared.reads.reader;
+        let (hub, lags) = {
+            let hub = shared.hub();
+            (hub.stats(), hub.lags(LAGGING_WATCHERS_MAX))
+        };
+        let lagging = lags.into_iter().map(|lag| LaggingWatcher {
+            user: printable(&*lag.user.unwrap_or_default()),
+            address: printable(&*lag.address.unwrap_or_default()),
+            key: printable(lag.key),
+            lag_revisions: lag.revisions,
+            is_unread: lag.is_unread,
+        });
+        let leader = raft.leader.load(Ordering::Relaxed);
+        let leases = shared.leases.lessor().len() as u64;
+        let upstream = shared.cluster.routing.upstream();
+        let damage = shared.life.damage.reports().borrow().as_ref().map(|damage| without_advice(damage));
+        let mut facts = MemberFacts {
+            id: shared.member_id.to_string(),
+            version: env!("CARGO_PKG_VERSION").into(),
+            leader_id: if leader == 0 { String::new() } else { MemberId(leader).to_string() },
+            term: raft.term.load(Ordering::Relaxed),
+            applied_index: raft.applied_index.load(Ordering::Relaxed),
+            revision: reader.revision().unwrap_or_default(),
+            compact_revision: reader.compact_revision().unwrap_or_default(),
+            store: Some(store_facts(shared)),
+            disk: Some(disk_facts(shared)),
+            leases,
+            watchers: hub.watchers as u64,
+            lagging_watchers: lagging.collect(),
+            events: shared.journal.events(),
+            health: raft.health().name().into(),
+            forwards_to_id: upstream.map(|upstream| upstream.peer.to_string()).unwrap_or_default(),
+            callback_peer_ids: shared.peers.calling_back().iter().map(MemberId::to_string).collect(),
+            other_cluster_peers: shared
+                .peers
+                .other_clusters
+                .list(Instant::now())
+                .iter()
+                .map(printable)
+                .collect(),
+            store_damage: printable(damage.unwrap_or_default()),
+            uptime_s: shared.now_ms() / 1000,
+            has_served_snapshot: shared.journal.has_served_snapshot.load(Ordering::Relaxed),
+            backup: shared.backups.facts(),
+            backups: shared.backups.facts_of_targets(),
+            ..Default::default()
+        };
+        registry_facts::add_to_member(shared, &mut facts);
+        facts
+    }
+
+    /// Returns what the file systems of the store and the WAL cannot promise now. It may wait for the disk.
+    pub fn inspect_files(&self) -> Vec<(Fallback, String)> {
+        io::inspect_files(&copy_on_write::overwritten_files(&self.shared.disk.dir))
+    }
+
+    /// Makes the system calls that the engine needs only now and then. It may wait for the disk.
+    pub fn probe_system_calls(&self) -> std::io::Result<()> {
+        io::probe_calls(&self.shared.disk.dir.mark())
+    }
+
+    /// Sets the function that learns which keys the end of a lease has deleted, while this member leads.
+    pub fn on_lease_end(&self, listener: LeaseListener) {
+        assert!(self.shared.journal.lease_listener.set(listener).is_ok(), "a member has one listener");
+    }
 }
 
 fn store_facts(shared: &SharedState) -> StoreFacts {

@@ -7,14 +7,8 @@
 //!           3. its times are those of the leader's clock.
 //! Never     knows where a backup goes, or waits for it.
 
-use super::{
-    backups::BackupTracker,
-    leader_clock::{FRESH, LeaderClock, RECENT},
-};
-use crate::{
-    raft::linearizer::Linearizer, service::reads::StoreReader, state::shared::SharedState,
-    types::ClientContext,
-};
+use super::leader_clock::{FRESH, RECENT};
+use crate::handle::Member;
 use cairn_core::{
     RpcError,
     auth::Auth,
@@ -34,7 +28,7 @@ use cairn_proto::errors;
 use prost::Message as _;
 use std::{
     ops::ControlFlow,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Mutex, MutexGuard},
 };
 
 const MARKS_PER_RESPONSE_MAX: u32 = 16_384;
@@ -49,17 +43,6 @@ const NO_LEADER_TIME: RpcError = RpcError {
     code: tonic::Code::FailedPrecondition as u32,
 };
 
-/// Serves the History service.
-pub(crate) struct HistoryHandler {
-    pub shared: Arc<SharedState>,
-    pub linearizer: Arc<Linearizer>,
-    pub reads: Arc<StoreReader>,
-    pub timeline: Arc<Mutex<Timeline>>,
-    pub history: Arc<Mutex<History>>,
-    pub backups: Arc<BackupTracker>,
-    pub leader_clock: Arc<LeaderClock>,
-}
-
 /// The state between two batches of entries.
 pub(super) struct CapturedState {
     pub stored: InspectedStore,
@@ -71,19 +54,15 @@ pub(super) struct CapturedState {
     cursor: ChangesCursor,
 }
 
-impl HistoryHandler {
-    pub(crate) async fn times(
-        &self,
-        client: &ClientContext,
-        request: TimesRequest,
-    ) -> Result<TimesResponse, RpcError> {
-        self.linearizer.catch_up().await?;
-        if request.needs_leader_time && !self.leader_clock.refresh(FRESH).await {
+impl Member {
+    pub async fn times(&self, request: TimesRequest) -> Result<TimesResponse, RpcError> {
+        self.shared.linearizer.catch_up().await?;
+        if request.needs_leader_time && !self.shared.leader_clock.refresh(FRESH).await {
             return Err(NO_LEADER_TIME);
         }
-        let timeline = self.timeline.clone();
-        let clock = self.leader_clock.clone();
-        let backups = self.backups.clone();
+        let timeline = self.shared.timeline.clone();
+        let clock = self.shared.leader_clock.clone();
+        let backups = self.shared.backups.clone();
         let cluster_id = self.shared.cluster_id.0;
         let read = move |reader: &Reader| {
             let history_id = Some(backups.history_record().id);
@@ -98,14 +77,10 @@ impl HistoryHandler {
             let clock_steps = clock_steps(&timeline, time_ms, revision);
             Ok(TimesResponse { marks, revision, time_ms, clock_steps, cluster_id, history_id })
         };
-        self.reads.read(client.id, true, read).await
+        self.shared.reads.read(self.client.id, true, read).await
     }
 
-    pub(crate) async fn changes(
-        self: &Arc<Self>,
-        client: &ClientContext,
-        mut request: ChangesRequest,
-    ) -> Result<ChangesResponse, RpcError> {
+    pub async fn changes(&self, mut request: ChangesRequest) -> Result<ChangesResponse, RpcError> {
         if request.after_revision < 0 || request.next_sub < 0 {
             return Err(errors::COMPACTED);
         }
@@ -113,24 +88,24 @@ impl HistoryHandler {
         if let Some(mut facts) = request.backup.take() {
             // The diagnosis compares this time with the member's own clock.
             if facts.point_ms != 0 {
-                facts.point_ms = facts.point_ms.saturating_sub(self.leader_clock.offset_ms());
+                facts.point_ms = facts.point_ms.saturating_sub(self.shared.leader_clock.offset_ms());
             }
-            self.backups.record(facts);
+            self.shared.backups.record(facts);
         }
-        self.linearizer.catch_up().await?;
+        self.shared.linearizer.catch_up().await?;
         if request.forgets_backup {
-            self.backups.forget().await?;
+            self.shared.backups.forget().await?;
         } else if let Some(target) = backup_target {
-            self.backups.register(&target, request.forked_history_id).await;
+            self.shared.backups.register(&target, request.forked_history_id).await;
             // After a failure, the last offset is the best that is known.
-            self.leader_clock.refresh(RECENT).await;
+            self.shared.leader_clock.refresh(RECENT).await;
         }
-        let handler = self.clone();
+        let member = self.clone();
         let caller = request.caller;
-        let read = move |reader: &Reader| handler.read_changes(reader, &request);
-        let (response, hold) = self.reads.read(client.id, true, read).await?;
+        let read = move |reader: &Reader| member.read_changes(reader, &request);
+        let (response, hold) = self.shared.reads.read(self.client.id, true, read).await?;
         if let Some(hold) = hold {
-            self.backups.keep(caller, hold);
+            self.shared.backups.keep(caller, hold);
         }
         Ok(response)
     }
@@ -149,7 +124,7 @@ impl HistoryHandler {
         let after = hold.as_ref().map_or(request.after_revision, RevisionHold::main);
         let CapturedState { stored, state, history_id, access_index, leases_index, steps, cursor } =
             self.capture(request.cursor)?;
-        let clock_steps = clock_steps(&lock_timeline(&self.timeline), state.time_ms, state.revision);
+        let clock_steps = clock_steps(&lock_timeline(&self.shared.timeline), state.time_ms, state.revision);
         let mut response = ChangesResponse {
             cluster_id: self.shared.cluster_id.0,
             history_id: Some(history_id),
@@ -170,7 +145,7 @@ impl HistoryHandler {
         if has_leapt || !hold.as_ref().is_some_and(RevisionHold::is_intact) {
             return Ok((response, None));
         }
-        let marks = lock_timeline(&self.timeline)
+        let marks = lock_timeline(&self.shared.timeline)
             .from_revision(after + 1)
             .take_while(|mark| mark.revision < next.main - i64::from(next.sub == 0))
             .map(mark)
@@ -188,15 +163,15 @@ impl HistoryHandler {
     pub(super) fn capture(&self, known: Option<ChangesCursor>) -> Result<CapturedState, OpError> {
         let shared = &self.shared;
         // The counts in a cursor mean nothing to another process.
-        let known = known.filter(|known| known.process == self.backups.process);
+        let known = known.filter(|known| known.process == self.shared.backups.process);
         // The stage `state` holds the lessor while it applies a batch.
         let lessor = shared.leases.lessor();
-        let stored = self.reads.reader.stored()?;
+        let stored = shared.reads.reader.stored()?;
         let auth = shared.auth.users.auth();
         let limits = shared.limits.list(shared.clock.now_ns());
         let lease_changes = lessor.change_count();
         let index = stored.applied().0;
-        let mut history = History::lock(&self.history);
+        let mut history = History::lock(&self.shared.history);
         history.recent.begin(index);
         let History { access_index, leases_index, .. } = *history;
         let history_id = history.record.id;
@@ -216,7 +191,7 @@ impl HistoryHandler {
         };
         let limits = Vec::from_iter(limits.iter().map(|LimitStatus { limit, .. }| limit.encode_to_vec()));
         let cursor = ChangesCursor {
-            process: self.backups.process,
+            process: self.shared.backups.process,
             lease_changes,
             auth_revision: auth.revision(),
             is_auth_enabled: auth.enabled(),
@@ -228,7 +203,7 @@ impl HistoryHandler {
         let state = StateUpdate {
             revision: stored.revision(),
             index,
-            time_ms: self.leader_clock.now_ms(),
+            time_ms: self.shared.leader_clock.now_ms(),
             compact_revision: stored.compact_revision(),
             live_bytes: stored.live_bytes(),
             leases,
@@ -240,8 +215,9 @@ impl HistoryHandler {
         Ok(CapturedState { stored, state, history_id, access_index, leases_index, steps, cursor })
     }
 
-    pub(crate) fn second_of(&self, revision: i64) -> Option<i64> {
-        let marks = Vec::from_iter(lock_timeline(&self.timeline).from_revision(revision).take(1).map(mark));
+    pub fn second_of(&self, revision: i64) -> Option<i64> {
+        let marks =
+            Vec::from_iter(lock_timeline(&self.shared.timeline).from_revision(revision).take(1).map(mark));
         second_of(&marks, revision)
     }
 

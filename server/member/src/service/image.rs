@@ -10,6 +10,7 @@
 //! Never     stops a writer, or changes what the page cache holds.
 
 use crate::{
+    handle::Member,
     scheduling::pacing::{ThreadPace, spawn_background},
     state::shared::SharedState,
 };
@@ -56,44 +57,47 @@ pub(super) static PERMITS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(
 pub(crate) type SnapshotChunks = mpsc::Receiver<Result<SnapshotResponse, RpcError>>;
 type ChunkSender = mpsc::Sender<Result<SnapshotResponse, RpcError>>;
 
-/// Begins an image of the store as it is now.
-///
-/// # Errors
-/// If the member stops.
-pub(crate) async fn begin_image(shared: &Arc<SharedState>) -> Result<SnapshotChunks, RpcError> {
-    let permit = PERMITS.clone().acquire_owned().await.map_err(|_| errors::STOPPED)?;
-    let (sender, chunks) = mpsc::channel(BLOCKS_WAITING_MAX * BLOCK_CHUNKS);
-    // The stage `state` may wait for the capture, so that does not run with a low priority.
-    let capturing = {
-        let shared = shared.clone();
-        move || moment(&shared)
-    };
-    let moment = spawn_blocking(capturing).await.map_err(|_| errors::STOPPED)?;
-    let name = shared.label_of(shared.member_id.0);
-    shared.journal.record(EventKind::Snapshot, &format!("{name} began a snapshot for a client"));
-    shared.journal.has_served_snapshot.store(true, std::sync::atomic::Ordering::Relaxed);
-    let shared = shared.clone();
-    let runtime = Handle::current();
-    let making = move || {
-        let _permit = permit;
-        let sent = match moment {
-            Ok(Some(moment)) => uncached(|| send(&shared, moment, &runtime, &sender)),
-            // This fails only if the caller has gone.
-            Ok(None) => return drop(sender.blocking_send(Err(HALF_COPIED))),
-            Err(error) => Err(error),
+impl Member {
+    /// Begins an image of the store as it is now.
+    ///
+    /// # Errors
+    /// If the member stops.
+    pub async fn snapshot(&self) -> Result<SnapshotChunks, RpcError> {
+        let shared = &self.shared;
+        let permit = PERMITS.clone().acquire_owned().await.map_err(|_| errors::STOPPED)?;
+        let (sender, chunks) = mpsc::channel(BLOCKS_WAITING_MAX * BLOCK_CHUNKS);
+        // The stage `state` may wait for the capture, so that does not run with a low priority.
+        let capturing = {
+            let shared = shared.clone();
+            move || moment(&shared)
         };
-        if let Err(error) = sent
-            && !sender.is_closed()
-        {
+        let moment = spawn_blocking(capturing).await.map_err(|_| errors::STOPPED)?;
+        let name = shared.label_of(shared.member_id.0);
+        shared.journal.record(EventKind::Snapshot, &format!("{name} began a snapshot for a client"));
+        shared.journal.has_served_snapshot.store(true, std::sync::atomic::Ordering::Relaxed);
+        let shared = shared.clone();
+        let runtime = Handle::current();
+        let making = move || {
+            let _permit = permit;
+            let sent = match moment {
+                Ok(Some(moment)) => uncached(|| send(&shared, moment, &runtime, &sender)),
+                // This fails only if the caller has gone.
+                Ok(None) => return drop(sender.blocking_send(Err(HALF_COPIED))),
+                Err(error) => Err(error),
+            };
+            if let Err(error) = sent
+                && !sender.is_closed()
+            {
+                warn!(%error, "failed to send database snapshot to client");
+                drop(sender.blocking_send(Err(shared.reads.backup_error(error))));
+            }
+        };
+        if let Err(error) = spawn_background("image", making) {
             warn!(%error, "failed to send database snapshot to client");
-            drop(sender.blocking_send(Err(shared.reads.backup_error(error))));
+            return Err(errors::REQUEST_TOO_MANY_REQUESTS);
         }
-    };
-    if let Err(error) = spawn_background("image", making) {
-        warn!(%error, "failed to send database snapshot to client");
-        return Err(errors::REQUEST_TOO_MANY_REQUESTS);
+        Ok(chunks)
     }
-    Ok(chunks)
 }
 
 fn send(

@@ -6,18 +6,7 @@
 //!           (LEASE-13).
 //! Never     measures time: the lessor does.
 
-use super::{lease_forwarder::LeaseForwarder, quota::QuotaEnforcer};
-use crate::{
-    raft::{linearizer::Linearizer, proposer::Proposer},
-    scheduling::fair_semaphore::FairSemaphore,
-    service::{
-        authorizer::Authorizer,
-        reads::{ReadCost, StoreReader},
-    },
-    settings::options::MemberOptions,
-    state::{ClusterState, LeaseTable, Lifecycle},
-    types::{ClientContext, MemberClock, observer::Observer},
-};
+use crate::{handle::Member, service::reads::ReadCost};
 use bytes::Bytes;
 use cairn_core::{
     Command, RETRY_ELSEWHERE, RpcError,
@@ -30,7 +19,7 @@ use cairn_core::{
 use cairn_host::process::failpoints::pass;
 use cairn_mvcc::{OpError, Reader};
 use cairn_proto::{errors, etcdserverpb as pb};
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 /// Why the keys of a lease could not be checked: the caller may not read one of them, or the read failed.
 enum KeyCheckError {
@@ -52,53 +41,22 @@ impl From<OpError> for KeyCheckError {
 
 /// The pause before a leader is asked again.
 const RETRY: Duration = Duration::from_millis(50);
-/// The maximum number of lists of a lease's keys that are made at a time. As many more may begin for clients that have
-/// none.
-const KEY_LISTS_MAX: usize = 4;
 
-/// Bounds the lists of a lease's keys. The memory budget covers a list only once its size is known.
-#[derive(Clone)]
-pub(crate) struct KeyListPermits(FairSemaphore);
-
-impl Default for KeyListPermits {
-    fn default() -> KeyListPermits {
-        KeyListPermits(FairSemaphore::new(KEY_LISTS_MAX, KEY_LISTS_MAX))
-    }
-}
-
-/// Serves the Lease service.
-pub(crate) struct LeaseHandler {
-    pub options: Arc<MemberOptions>,
-    pub observer: Arc<dyn Observer>,
-    pub clock: MemberClock,
-    pub cluster: Arc<ClusterState>,
-    pub life: Arc<Lifecycle>,
-    pub linearizer: Arc<Linearizer>,
-    pub auth: Arc<Authorizer>,
-    pub reads: Arc<StoreReader>,
-    pub proposer: Arc<Proposer>,
-    pub quota: Arc<QuotaEnforcer>,
-    pub leases: Arc<LeaseTable>,
-    pub forwarder: Arc<LeaseForwarder>,
-    pub key_lists: KeyListPermits,
-}
-
-impl LeaseHandler {
-    pub(crate) async fn lease_grant(
+impl Member {
+    pub async fn lease_grant(
         &self,
-        client: &ClientContext,
         mut request: pb::LeaseGrantRequest,
     ) -> Result<pb::LeaseGrantResponse, RpcError> {
-        self.quota.check_quota(client, validate::lease_grant_cost()).await?;
-        self.auth.check_known(client).await?;
+        self.check_quota(validate::lease_grant_cost()).await?;
+        self.shared.auth.check_known(&self.client).await?;
         if request.id == 0 {
-            request.id = self.proposer.ids.draw_lease();
+            request.id = self.shared.proposer.ids.draw_lease();
         }
         // A TTL that is too large is proposed unchanged. Apply refuses it, after it has checked the alarms.
-        request.ttl = self.leases.lessor().effective_ttl_s(request.ttl).unwrap_or(request.ttl);
-        match self.proposer.propose(client, Command::LeaseGrant(request)).await? {
+        request.ttl = self.shared.leases.lessor().effective_ttl_s(request.ttl).unwrap_or(request.ttl);
+        match self.shared.proposer.propose(&self.client, Command::LeaseGrant(request)).await? {
             ApplyResult::LeaseGrant { revision, id, ttl_s } => Ok(pb::LeaseGrantResponse {
-                header: Some(self.cluster.header_at(revision)),
+                header: Some(self.shared.cluster.header_at(revision)),
                 id,
                 ttl: ttl_s,
                 error: String::new(),
@@ -107,91 +65,81 @@ impl LeaseHandler {
         }
     }
 
-    pub(crate) async fn lease_revoke(
+    pub async fn lease_revoke(
         &self,
-        client: &ClientContext,
         request: pb::LeaseRevokeRequest,
     ) -> Result<pb::LeaseRevokeResponse, RpcError> {
-        self.auth.check_known(client).await?;
-        match self.proposer.propose(client, Command::LeaseRevoke(request)).await? {
+        self.shared.auth.check_known(&self.client).await?;
+        match self.shared.proposer.propose(&self.client, Command::LeaseRevoke(request)).await? {
             ApplyResult::LeaseRevoke { revision } => {
-                Ok(pb::LeaseRevokeResponse { header: Some(self.cluster.header_at(revision)) })
+                Ok(pb::LeaseRevokeResponse { header: Some(self.shared.cluster.header_at(revision)) })
             }
             other => unreachable!("a revoke came to {other:?}"),
         }
     }
 
     /// Renews one lease. The header is from before the renewal (HDR-6). The TTL of an unknown lease is 0.
-    pub(crate) async fn lease_keep_alive(
-        &self,
-        client: &ClientContext,
-        id: i64,
-    ) -> Result<pb::LeaseKeepAliveResponse, RpcError> {
-        let header = self.reads.header();
-        self.check_attached(client, id).await?;
-        self.renew_in_time(client, id, header).await
+    pub async fn lease_keep_alive(&self, id: i64) -> Result<pb::LeaseKeepAliveResponse, RpcError> {
+        let header = self.shared.reads.header();
+        self.check_attached(id).await?;
+        self.renew_in_time(id, header).await
     }
 
     /// The same for a client that renews at another member after an error. It gets that error early, while its lease
     /// still has time.
-    pub(crate) async fn renew_or_redirect(
-        &self,
-        client: &ClientContext,
-        id: i64,
-    ) -> Result<pb::LeaseKeepAliveResponse, RpcError> {
-        let header = self.reads.header();
+    pub async fn renew_or_redirect(&self, id: i64) -> Result<pb::LeaseKeepAliveResponse, RpcError> {
+        let header = self.shared.reads.header();
         tokio::select! {
             biased;
-            checked = self.check_attached(client, id) => checked?,
+            checked = self.check_attached(id) => checked?,
             () = self.wait_until_stuck() => return Err(RETRY_ELSEWHERE),
         }
         tokio::select! {
-            response = self.renew_in_time(client, id, header) => response,
+            response = self.renew_in_time(id, header) => response,
             error = self.wait_until_partitioned() => Err(error),
-            () = self.forwarder.wait_until_mute() => Err(RETRY_ELSEWHERE),
+            () = self.shared.lease_forwarder.wait_until_mute() => Err(RETRY_ELSEWHERE),
         }
     }
 
     async fn renew_in_time(
         &self,
-        client: &ClientContext,
         id: i64,
         header: pb::ResponseHeader,
     ) -> Result<pb::LeaseKeepAliveResponse, RpcError> {
-        let timeout = self.options.request_timeout();
+        let timeout = self.shared.options.request_timeout();
         let ttl = tokio::select! {
-            ttl = tokio::time::timeout(timeout, self.renew(client, id)) => ttl.unwrap_or(Err(errors::TIMEOUT))?,
-            _ = self.life.wait_ended() => return Err(RETRY_ELSEWHERE),
+            ttl = tokio::time::timeout(timeout, self.renew(id)) => ttl.unwrap_or(Err(errors::TIMEOUT))?,
+            _ = self.shared.life.wait_ended() => return Err(RETRY_ELSEWHERE),
         };
         Ok(pb::LeaseKeepAliveResponse { header: Some(header), id, ttl })
     }
 
     /// The check of a new token waits for the entry of its login, which such a member may never apply.
     async fn wait_until_stuck(&self) {
-        tokio::time::sleep(self.options.peer_timeouts().election() / 2).await;
+        tokio::time::sleep(self.shared.options.peer_timeouts().election() / 2).await;
         let is_stuck = |health: &Health| {
             health.is_left_behind() || health.is_partitioned() || *health == Health::ApplyStalled
         };
         // The sender lives as long as the member.
-        drop(self.cluster.raft.health.subscribe().wait_for(is_stuck).await);
+        drop(self.shared.cluster.raft.health.subscribe().wait_for(is_stuck).await);
     }
 
     /// Returns the error that makes the holder of a lease renew it at another member, while there is still time.
     async fn wait_until_partitioned(&self) -> RpcError {
-        let mut health = self.cluster.raft.health.subscribe();
+        let mut health = self.shared.cluster.raft.health.subscribe();
         loop {
             // The sender lives as long as the member.
             drop(health.wait_for(|health| health.is_partitioned()).await);
-            if let Err(error) = self.linearizer.wait_until_healthy().await {
+            if let Err(error) = self.shared.linearizer.wait_until_healthy().await {
                 return error;
             }
         }
     }
 
     /// Checks that the caller may write the keys of a lease, because renewing the lease keeps them (AUTH-7).
-    async fn check_attached(&self, client: &ClientContext, id: i64) -> Result<(), RpcError> {
-        let Some(auth_context) = self.auth.auth_context(client).await? else { return Ok(()) };
-        self.auth.check_known(client).await?;
+    async fn check_attached(&self, id: i64) -> Result<(), RpcError> {
+        let Some(auth_context) = self.shared.auth.auth_context(&self.client).await? else { return Ok(()) };
+        self.shared.auth.check_known(&self.client).await?;
         let check = move |reader: &Reader| {
             let mut next = |lease, from: &[u8]| Ok(reader.next_key_of_lease(lease, from)?);
             match AccessChecker::new(&auth_context.grants(), &mut next).write_attached(id) {
@@ -200,50 +148,50 @@ impl LeaseHandler {
                 Err(KeyCheckError::Failed(error)) => Err(error),
             }
         };
-        self.reads.read_repeatable(client.id, ReadCost::Short, check).await?
+        self.shared.reads.read_repeatable(self.client.id, ReadCost::Short, check).await?
     }
 
-    async fn renew(&self, client: &ClientContext, id: i64) -> Result<i64, RpcError> {
+    async fn renew(&self, id: i64) -> Result<i64, RpcError> {
         loop {
-            if self.cluster.leads() || !self.cluster.has_peers() {
+            if self.shared.cluster.leads() || !self.shared.cluster.has_peers() {
                 // A former leader may be unable to apply what its renewal waits for.
                 let renewed = tokio::select! {
                     biased;
-                    renewed = self.renew_here(client, id) => renewed,
-                    () = self.forwarder.wait_for_other_leader(self.cluster.member_id.0) => Err(errors::LEADER_CHANGED),
+                    renewed = self.renew_here(id) => renewed,
+                    () = self.shared.lease_forwarder.wait_for_other_leader(self.shared.cluster.member_id.0) => Err(errors::LEADER_CHANGED),
                 };
                 match renewed {
                     // Another member may lead by now.
-                    Err(errors::NOT_PRIMARY | errors::LEADER_CHANGED) if self.cluster.has_peers() => {
+                    Err(errors::NOT_PRIMARY | errors::LEADER_CHANGED) if self.shared.cluster.has_peers() => {
                         tokio::time::sleep(RETRY).await
                     }
                     result => return result,
                 }
-            } else if let Some(ttl) = self.forwarder.renew_at_leader(id).await {
+            } else if let Some(ttl) = self.shared.lease_forwarder.renew_at_leader(id).await {
                 return Ok(ttl);
             }
         }
     }
 
     /// Renews a lease on the leader. Returns the TTL, or 0 if there is no such lease.
-    pub(crate) async fn renew_here(&self, client: &ClientContext, id: i64) -> Result<i64, RpcError> {
+    pub(crate) async fn renew_here(&self, id: i64) -> Result<i64, RpcError> {
         loop {
-            if self.cluster.leads() {
+            if self.shared.cluster.leads() {
                 // This member may have lost leadership without knowing it. Then it must not promise anything (R18).
-                self.linearizer.linearize().await?;
-            } else if self.cluster.has_peers() {
+                self.shared.linearizer.linearize().await?;
+            } else if self.shared.cluster.has_peers() {
                 // The lessor of a former leader hears of that only when the member applies entries again.
                 return Err(errors::NOT_PRIMARY);
             }
             pass!("beforeCheckpointInLeaseRenew");
-            let revoked = self.leases.revoked.notified();
+            let revoked = self.shared.leases.revoked.notified();
             tokio::pin!(revoked);
             revoked.as_mut().enable();
-            let now_ms = self.clock.now_ms();
-            let outcome = self.leases.lessor().keep_alive(now_ms, id);
+            let now_ms = self.shared.clock.now_ms();
+            let outcome = self.shared.leases.lessor().keep_alive(now_ms, id);
             match outcome {
                 KeepAlive::Renewed { ttl_s } => {
-                    self.observer.lease_renewed();
+                    self.shared.observer.lease_renewed();
                     return Ok(ttl_s);
                 }
                 KeepAlive::NotFound => return Ok(0),
@@ -252,57 +200,58 @@ impl LeaseHandler {
                 KeepAlive::ClearCheckpoint => {
                     let checkpoints = vec![pb::LeaseCheckpoint { id, remaining_ttl: 0 }];
                     let clear = pb::LeaseCheckpointRequest { checkpoints };
-                    self.proposer.propose_as_member(client.id, Command::LeaseCheckpoint(clear)).await?;
+                    self.shared
+                        .proposer
+                        .propose_as_member(self.client.id, Command::LeaseCheckpoint(clear))
+                        .await?;
                 }
             }
         }
     }
 
-    pub(crate) async fn lease_time_to_live(
+    pub async fn lease_time_to_live(
         &self,
-        client: &ClientContext,
         request: pb::LeaseTimeToLiveRequest,
     ) -> Result<pb::LeaseTimeToLiveResponse, RpcError> {
-        self.auth.check_known(client).await?;
-        self.linearizer.catch_up().await?;
-        let timeout = self.options.request_timeout();
+        self.shared.auth.check_known(&self.client).await?;
+        self.shared.linearizer.catch_up().await?;
+        let timeout = self.shared.options.request_timeout();
         let forwarding = async {
             // This member may win an election meanwhile.
-            while !self.cluster.leads() && self.cluster.has_peers() {
-                if let Some(response) = self.forwarder.time_left_at_leader(request).await {
+            while !self.shared.cluster.leads() && self.shared.cluster.has_peers() {
+                if let Some(response) = self.shared.lease_forwarder.time_left_at_leader(request).await {
                     return Ok(Some(response));
                 }
                 // A new leader knows the times of leases only once it has applied an entry of its term.
-                self.linearizer.catch_up().await?;
+                self.shared.linearizer.catch_up().await?;
             }
             Ok::<_, RpcError>(None)
         };
         let forwarded = tokio::select! {
             response = tokio::time::timeout(timeout, forwarding) => response.unwrap_or(Err(errors::TIMEOUT))?,
-            _ = self.life.wait_ended() => return Err(RETRY_ELSEWHERE),
+            _ = self.shared.life.wait_ended() => return Err(RETRY_ELSEWHERE),
         };
         let Some(response) = forwarded else {
             pass!("beforeLookupWhenLeaseTimeToLive");
-            return self.time_to_live_here(client, request).await;
+            return self.time_to_live_here(request).await;
         };
         let none = || pb::LeaseTimeToLiveResponse { id: request.id, ttl: -1, ..Default::default() };
         let response = response.unwrap_or_else(none);
         // The leader does not know the client, so its rights are checked here.
-        if let Some(auth_context) = self.auth.auth_context(client).await? {
+        if let Some(auth_context) = self.shared.auth.auth_context(&self.client).await? {
             needs::read_all(&auth_context.grants(), &response.keys)?;
         }
-        Ok(pb::LeaseTimeToLiveResponse { header: Some(self.reads.header()), ..response })
+        Ok(pb::LeaseTimeToLiveResponse { header: Some(self.shared.reads.header()), ..response })
     }
 
     /// Returns how long a lease has left. Only the leader knows that.
     pub(crate) async fn time_to_live_here(
         &self,
-        client: &ClientContext,
         request: pb::LeaseTimeToLiveRequest,
     ) -> Result<pb::LeaseTimeToLiveResponse, RpcError> {
-        let left = self.leases.lessor().time_left(self.clock.now_ms(), request.id);
+        let left = self.shared.leases.lessor().time_left(self.shared.clock.now_ms(), request.id);
         let mut response = pb::LeaseTimeToLiveResponse {
-            header: Some(self.reads.header()),
+            header: Some(self.shared.reads.header()),
             id: request.id,
             ..Default::default()
         };
@@ -312,7 +261,7 @@ impl LeaseHandler {
                 response.ttl = ttl_s;
                 response.granted_ttl = granted_ttl_s;
                 if request.keys {
-                    response.keys = self.attached_keys(client, request.id).await?;
+                    response.keys = self.attached_keys(request.id).await?;
                 }
             }
         }
@@ -320,25 +269,28 @@ impl LeaseHandler {
     }
 
     /// Returns the keys of a lease, if the caller may read each of them (AUTH-8).
-    async fn attached_keys(&self, client: &ClientContext, id: i64) -> Result<Vec<Bytes>, RpcError> {
-        let _permit = self.key_lists.0.acquire(client.id).await;
-        let auth_context = self.auth.auth_context(client).await?;
-        let keys = self.reads.read(client.id, true, move |reader| reader.keys_of_lease(id)).await?;
+    async fn attached_keys(&self, id: i64) -> Result<Vec<Bytes>, RpcError> {
+        let _permit = self.shared.key_lists.acquire(self.client.id).await;
+        let auth_context = self.shared.auth.auth_context(&self.client).await?;
+        let keys =
+            self.shared.reads.read(self.client.id, true, move |reader| reader.keys_of_lease(id)).await?;
         if let Some(auth_context) = auth_context {
             needs::read_all(&auth_context.grants(), &keys)?;
             // The caller may have lost a right while the keys were read.
-            let auth = self.auth.users.auth();
+            let auth = self.shared.auth.users.auth();
             needs::read_all(&auth_context.grants_in(&auth), &keys)?;
         }
         Ok(keys)
     }
 
     /// Returns all leases, if the caller may read each key of each lease (AUTH-8).
-    pub(crate) async fn leases(&self, client: &ClientContext) -> Result<pb::LeaseLeasesResponse, RpcError> {
-        self.auth.check_known(client).await?;
+    pub async fn leases(&self) -> Result<pb::LeaseLeasesResponse, RpcError> {
+        self.shared.auth.check_known(&self.client).await?;
         let read = |()| async {
-            let ids = self.leases.lessor().ids();
-            let Some(auth_context) = self.auth.auth_context(client).await? else { return Ok(ids) };
+            let ids = self.shared.leases.lessor().ids();
+            let Some(auth_context) = self.shared.auth.auth_context(&self.client).await? else {
+                return Ok(ids);
+            };
             let check = move |reader: &Reader| {
                 let mut next = |lease, from: &[u8]| Ok(reader.next_key_of_lease(lease, from)?);
                 match ids.iter().try_for_each(|id| {
@@ -349,10 +301,10 @@ impl LeaseHandler {
                     Err(KeyCheckError::Failed(error)) => Err(error),
                 }
             };
-            self.reads.read(client.id, true, check).await?
+            self.shared.reads.read(self.client.id, true, check).await?
         };
-        let ids = self.auth.guarded(client, (), |_, ()| Ok(()), read).await?;
+        let ids = self.shared.auth.guarded(&self.client, (), |_, ()| Ok(()), read).await?;
         let leases = ids.into_iter().map(|id| pb::LeaseStatus { id }).collect();
-        Ok(pb::LeaseLeasesResponse { header: Some(self.reads.header()), leases })
+        Ok(pb::LeaseLeasesResponse { header: Some(self.shared.reads.header()), leases })
     }
 }

@@ -6,72 +6,50 @@
 //!           2. a change that cannot succeed puts nothing into the Raft log.
 //! Never     checks a write against the limits: the state does, when it applies it.
 
-use crate::{
-    raft::{linearizer::Linearizer, proposer::Proposer},
-    service::authorizer::Authorizer,
-    state::ClusterState,
-    types::{ClientContext, MemberClock},
-};
+use crate::handle::Member;
 use cairn_core::{
     RpcError,
     admission::ClientId,
     auth::Identity,
-    limits::{
-        ChangeRequest, LimitList, LimitStatus, Subject, cell::LimitsCell, entry::LimitEntry, unsupported_by,
-    },
+    limits::{ChangeRequest, LimitList, LimitStatus, Subject, entry::LimitEntry, unsupported_by},
 };
 use cairn_proto::errors;
-use std::sync::Arc;
 use tracing::{info, warn};
 
-/// Serves the Limits service, and holds users to their rates.
-pub(crate) struct LimitHandler {
-    pub clock: MemberClock,
-    pub cluster: Arc<ClusterState>,
-    pub linearizer: Arc<Linearizer>,
-    pub auth: Arc<Authorizer>,
-    pub proposer: Arc<Proposer>,
-    pub limits: Arc<LimitsCell>,
-}
-
-impl LimitHandler {
+impl Member {
     /// Sets or removes a limit. Returns once a new limit of a prefix has counted its keys.
-    pub(crate) async fn change_limit(
-        &self,
-        client: &ClientContext,
-        request: ChangeRequest,
-    ) -> Result<LimitList, RpcError> {
-        self.linearizer.check_can_respond().await?;
-        self.linearizer.catch_up().await.map_err(|error| self.linearizer.read_error(error))?;
+    pub async fn change_limit(&self, request: ChangeRequest) -> Result<LimitList, RpcError> {
+        self.shared.linearizer.check_can_respond().await?;
+        self.shared.linearizer.catch_up().await.map_err(|error| self.shared.linearizer.read_error(error))?;
         let subject = request.subject.clone();
         let before = self.limit_of(&request.subject);
         request.applied_to(before.as_ref().map(|status| &status.limit))?;
-        if self.limits.is_empty() {
+        if self.shared.limits.is_empty() {
             self.check_first_limit(&subject)?;
         }
-        let by = self.auth.identity(client).await?;
-        self.propose_limit_entry(client.id, LimitEntry::Change(request), by.as_ref()).await?;
+        let by = self.shared.auth.identity(&self.client).await?;
+        self.propose_limit_entry(self.client.id, LimitEntry::Change(request), by.as_ref()).await?;
         self.log_change(&subject, by.as_ref());
         while self.limit_of(&subject).is_some_and(|status| status.is_counting) {
-            self.propose_limit_entry(client.id, LimitEntry::Count(()), None).await?;
+            self.propose_limit_entry(self.client.id, LimitEntry::Count(()), None).await?;
         }
-        Ok(LimitList::new(self.limit_of(&subject).into_iter().collect(), self.auth.users.enabled()))
+        Ok(LimitList::new(self.limit_of(&subject).into_iter().collect(), self.shared.auth.users.enabled()))
     }
 
     /// Lists the limits. The usage of prefixes includes every write that was answered before.
-    pub(crate) async fn list_limits(&self) -> Result<LimitList, RpcError> {
-        self.linearizer.catch_up().await?;
-        Ok(LimitList::new(self.limit_statuses(), self.auth.users.enabled()))
+    pub async fn list_limits(&self) -> Result<LimitList, RpcError> {
+        self.shared.linearizer.catch_up().await?;
+        Ok(LimitList::new(self.limit_statuses(), self.shared.auth.users.enabled()))
     }
 
     /// Returns the limits as this member has applied them.
-    pub(crate) fn limit_statuses(&self) -> Vec<LimitStatus> {
-        self.limits.list(self.clock.now_ns())
+    pub fn limit_statuses(&self) -> Vec<LimitStatus> {
+        self.shared.limits.list(self.shared.clock.now_ns())
     }
 
     /// Ends the counts whose requests were given up. A leader calls this from time to time.
     pub(crate) async fn finish_counts(&self) {
-        while self.limits.is_counting() {
+        while self.shared.limits.is_counting() {
             if let Err(error) =
                 self.propose_limit_entry(ClientId::default(), LimitEntry::Count(()), None).await
             {
@@ -86,14 +64,18 @@ impl LimitHandler {
 
     /// Checks that every member can apply a first limit, and that apply will not refuse it.
     fn check_first_limit(&self, subject: &Subject) -> Result<(), RpcError> {
-        if !subject.is_prefix() && !self.auth.users.auth().has_user(&String::from_utf8_lossy(&subject.name)) {
+        if !subject.is_prefix()
+            && !self.shared.auth.users.auth().has_user(&String::from_utf8_lossy(&subject.name))
+        {
             return Err(errors::USER_NOT_FOUND);
         }
         let is_ready = |id: u64| {
-            let peers = &self.cluster.peers;
-            id == self.cluster.member_id.0 || (peers.knows_limits(id) && peers.connected_since(id).is_some())
+            let peers = &self.shared.cluster.peers;
+            id == self.shared.cluster.member_id.0
+                || (peers.knows_limits(id) && peers.connected_since(id).is_some())
         };
-        let unready = self.cluster.view().members.iter().map(|member| member.id).find(|id| !is_ready(*id));
+        let unready =
+            self.shared.cluster.view().members.iter().map(|member| member.id).find(|id| !is_ready(*id));
         unready.map_or(Ok(()), |id| Err(unsupported_by(id)))
     }
 
@@ -103,8 +85,8 @@ impl LimitHandler {
         entry: LimitEntry,
         by: Option<&Identity>,
     ) -> Result<(), RpcError> {
-        let id = self.proposer.ids.draw();
-        self.proposer.propose_bytes(client, id, entry.encode_by(id, by)).await.map(drop)
+        let id = self.shared.proposer.ids.draw();
+        self.shared.proposer.propose_bytes(client, id, entry.encode_by(id, by)).await.map(drop)
     }
 
     fn log_change(&self, subject: &Subject, by: Option<&Identity>) {

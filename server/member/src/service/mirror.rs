@@ -5,8 +5,7 @@
 //! Holds     steps that bring keys count against the quota like any write.
 //! Never     validates a step: the state does, when it applies it.
 
-use super::kv::KvHandler;
-use crate::types::ClientContext;
+use crate::handle::Member;
 use cairn_core::{
     Command, RpcError,
     mirror::{MirrorStatus, MirrorStep, StepRequest},
@@ -14,36 +13,36 @@ use cairn_core::{
 };
 use prost::Message as _;
 
-impl KvHandler {
+impl Member {
     /// Applies a step if the request has one. Returns where the cluster stands.
-    pub(crate) async fn mirror(
-        &self,
-        client: &ClientContext,
-        request: StepRequest,
-    ) -> Result<MirrorStatus, RpcError> {
+    pub async fn mirror(&self, request: StepRequest) -> Result<MirrorStatus, RpcError> {
         if matches!(request.step, Some(MirrorStep::Leap(_) | MirrorStep::Repeat(_) | MirrorStep::Part(_))) {
-            self.quota.check_quota(client, request.encoded_len() as u64).await?;
+            self.check_quota(request.encoded_len() as u64).await?;
         }
-        if request.step == Some(MirrorStep::Begin(())) && self.cluster.registry().authority.is_some() {
+        if request.step == Some(MirrorStep::Begin(())) && self.shared.cluster.registry().authority.is_some() {
             // A cluster of `cairn init` has the user root from its first day.
-            self.auth.check_root_now(client).await?;
-            self.proposer.change_registry(client.id, RegistryChange::BeginMirror(request.source)).await?;
+            self.shared.auth.check_root_now(&self.client).await?;
+            self.shared
+                .proposer
+                .change_registry(self.client.id, RegistryChange::BeginMirror(request.source))
+                .await?;
         } else if request.step.is_some() {
-            self.proposer.propose(client, Command::Mirror(Box::new(request))).await?;
+            self.shared.proposer.propose(&self.client, Command::Mirror(Box::new(request))).await?;
         } else {
-            self.linearizer.catch_up().await?;
+            self.shared.linearizer.catch_up().await?;
             // No entry is applied, so nothing else checks the rights that have just arrived.
-            self.auth.check_root(client).await?;
+            self.shared.auth.check_root(&self.client).await?;
         }
-        let stored = self.reads.reader.stored().map_err(|error| self.reads.rpc_error(error.into()))?;
-        let auth = self.auth.users.auth();
+        let stored =
+            self.shared.reads.reader.stored().map_err(|error| self.shared.reads.rpc_error(error.into()))?;
+        let auth = self.shared.auth.users.auth();
         // The sender compares these with the source's, to find out whether it must copy the users again.
-        let (auth_enabled, auth_revision) = match &self.cluster.registry().mirrored_users {
+        let (auth_enabled, auth_revision) = match &self.shared.cluster.registry().mirrored_users {
             Some(copied) => (copied.is_enabled, copied.revision),
             None => (auth.enabled(), auth.revision()),
         };
         Ok(MirrorStatus {
-            mirror: self.cluster.view().mirror,
+            mirror: self.shared.cluster.view().mirror,
             revision: stored.revision(),
             compact_revision: stored.compact_revision(),
             auth_revision,

@@ -7,12 +7,12 @@
 //! Never     reads ahead of its client.
 
 use crate::{
+    handle::Member,
     service::{
         authorizer::AuthContext,
         reads::{PAIRS_ON_THE_SPOT, ReadCost},
     },
     state::shared::SharedState,
-    types::ClientContext,
 };
 use cairn_core::{RpcError, admission::ClientId, auth::needs, convert, validate};
 use cairn_mvcc::{OpError, Pairs, RangeParts, RangeStream, RangeTotals, Reader, SortTarget};
@@ -65,15 +65,13 @@ impl ChunkSource {
     }
 }
 
-impl RangeChunks {
-    pub(crate) async fn begin(
-        shared: &Arc<SharedState>,
-        client: &ClientContext,
-        request: pb::RangeRequest,
-    ) -> Result<RangeChunks, RpcError> {
+impl Member {
+    /// Answers a range in chunks, for responses of any size (KV-27).
+    pub async fn range_stream(&self, request: pb::RangeRequest) -> Result<RangeChunks, RpcError> {
+        let Member { shared, client } = self;
         validate::check_range_stream(&request)?;
         if !request.serializable {
-            shared.proposer.linearizer.catch_up().await?;
+            shared.linearizer.catch_up().await?;
         }
         let auth_context = shared.auth.auth_context(client).await?;
         if let Some(auth_context) = &auth_context {
@@ -100,7 +98,9 @@ impl RangeChunks {
             counts_long,
         })
     }
+}
 
+impl RangeChunks {
     /// Returns about how large the next message is. A chunk has at most twice the keys of the one before.
     pub fn next_bytes(&self) -> usize {
         2 * self.bytes

@@ -8,9 +8,11 @@
 //!           3. a stream waits before it makes or receives its next message, so it holds none meanwhile.
 //! Never     refuses a caller without a valid identity: the check of its permissions does.
 
-use super::limits::LimitHandler;
-use crate::types::ClientContext;
-use cairn_core::limits::rate::{Delay, RateExceeded, Throttle};
+use crate::{handle::Member, types::MemberClock};
+use cairn_core::limits::{
+    cell::LimitsCell,
+    rate::{Delay, RateExceeded, Throttle},
+};
 use cairn_proto::{
     methods::MethodKind,
     policy::{Rate, Rpc},
@@ -28,7 +30,8 @@ use tokio::time::{Instant, Sleep, sleep};
 /// The user who pays for the bytes of a call.
 #[derive(Clone)]
 pub struct RateAccount {
-    handler: Arc<LimitHandler>,
+    clock: MemberClock,
+    limits: Arc<LimitsCell>,
     user: Arc<str>,
 }
 
@@ -36,13 +39,13 @@ impl RateAccount {
     /// Takes the bytes of a message from the user's rate.
     pub fn charge(&self, bytes: usize) {
         if let Some(throttle) = self.throttle() {
-            throttle.charge(self.handler.clock.now_ns(), bytes as u64);
+            throttle.charge(self.clock.now_ns(), bytes as u64);
         }
     }
 
     /// Looks the limit up each time, because a stream may be older than it.
     fn throttle(&self) -> Option<Arc<Throttle>> {
-        self.handler.limits.throttle_of(&self.user)
+        self.limits.throttle_of(&self.user)
     }
 }
 
@@ -65,7 +68,7 @@ impl StreamPacer {
             if let Some((sleep, _)) = &mut self.wait {
                 ready!(sleep.as_mut().poll(context));
             }
-            let now_ns = self.account.handler.clock.now_ns();
+            let now_ns = self.account.clock.now_ns();
             let delay = self.account.throttle().and_then(|throttle| throttle.stream_delay(now_ns));
             self.wait = delay.map(|delay| (Box::pin(sleep(delay.duration())), delay));
             self.has_paid = self.wait.is_none();
@@ -75,35 +78,33 @@ impl StreamPacer {
 
     /// Counts a message. Its size is computed only if some user has a limit.
     pub fn charge(&mut self, bytes: impl FnOnce() -> usize) {
-        if self.account.handler.limits.has_users() {
+        if self.account.limits.has_users() {
             self.account.charge(bytes());
             self.has_paid = false;
         }
     }
 }
 
-impl LimitHandler {
+impl Member {
     /// Waits until the caller's rate allows a request of `bytes`. Returns the account for its responses, if they may
     /// count.
     ///
     /// # Errors
     /// If the wait would be too long, or would pass the deadline.
-    pub(crate) async fn wait_for_rate(
-        self: &Arc<Self>,
-        client: &ClientContext,
+    pub async fn wait_for_rate(
+        &self,
         rpc: Rpc,
         bytes: usize,
         deadline: Option<Instant>,
     ) -> Result<Option<RateAccount>, RateExceeded> {
-        if rpc.method().kind == MethodKind::Unary && !self.limits.has_users() {
+        if rpc.method().kind == MethodKind::Unary && !self.shared.limits.has_users() {
             return Ok(None);
         }
-        Box::pin(self.wait_as_user(client, rpc, bytes, deadline)).await
+        Box::pin(self.wait_as_user(rpc, bytes, deadline)).await
     }
 
     async fn wait_as_user(
-        self: &Arc<Self>,
-        client: &ClientContext,
+        &self,
         rpc: Rpc,
         bytes: usize,
         deadline: Option<Instant>,
@@ -111,11 +112,12 @@ impl LimitHandler {
         if rpc.policy().rate == Rate::Free {
             return Ok(None);
         }
-        let Ok(Some(identity)) = self.auth.identity(client).await else { return Ok(None) };
-        let account = RateAccount { handler: self.clone(), user: identity.user };
+        let Ok(Some(identity)) = self.shared.auth.identity(&self.client).await else { return Ok(None) };
+        let account =
+            RateAccount { clock: self.shared.clock, limits: self.shared.limits.clone(), user: identity.user };
         if let Some(throttle) = account.throttle() {
             let timeout = deadline.map_or(Duration::MAX, |at| at.saturating_duration_since(Instant::now()));
-            if let Some(delay) = throttle.admit(self.clock.now_ns(), bytes as u64, timeout)? {
+            if let Some(delay) = throttle.admit(self.shared.clock.now_ns(), bytes as u64, timeout)? {
                 sleep(delay.duration()).await;
             }
         }

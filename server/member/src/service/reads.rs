@@ -385,7 +385,7 @@ mod tests {
             fill(&member, keys, size).await;
             keys = size;
             let scanned = ranges().into_iter().map(|op| {
-                let parts = member.shared().reads.reader.range_in_parts(&op, usize::MAX).expect("reads");
+                let parts = member.shared.reads.reader.range_in_parts(&op, usize::MAX).expect("reads");
                 parts.looked()
             });
             costs.push(scanned.collect::<Vec<_>>());

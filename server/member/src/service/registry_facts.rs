@@ -5,7 +5,9 @@
 //! Holds     names leave with their hidden characters escaped.
 //! Never     asks a peer.
 
-use crate::{settings::cluster::table::ClusterSetting, state::shared::SharedState, types::printable};
+use crate::{
+    handle::Member, settings::cluster::table::ClusterSetting, state::shared::SharedState, types::printable,
+};
 use cairn_core::{
     limits::LimitStatus,
     mirror::MirrorPhase,
@@ -22,10 +24,17 @@ const FULL_PREFIXES_MAX: usize = 8;
 const FULL_PERCENT_MIN: u128 = 90;
 const DAY_S: i64 = 86_400;
 
-pub(crate) fn certificate_list(shared: &SharedState) -> CertificateList {
-    let registry = shared.cluster.registry();
-    let keys = registry.keys.iter().map(|(id, record)| certified_key(shared, id, record));
-    CertificateList { authority: authority_facts(shared, &registry), keys: keys.collect() }
+impl Member {
+    pub fn certificate_list(&self) -> CertificateList {
+        let shared = &self.shared;
+        let registry = shared.cluster.registry();
+        let keys = registry.keys.iter().map(|(id, record)| certified_key(shared, id, record));
+        CertificateList { authority: authority_facts(shared, &registry), keys: keys.collect() }
+    }
+
+    pub fn authority_facts(&self) -> Option<AuthorityFacts> {
+        authority_facts(&self.shared, &self.registry())
+    }
 }
 
 pub(crate) fn add_to_cluster(shared: &SharedState, facts: &mut ClusterFacts) {
@@ -62,7 +71,7 @@ fn escaped(value: &str) -> String {
     cairn_common::syntax::escape_bytes(value.as_bytes())
 }
 
-pub(crate) fn authority_facts(shared: &SharedState, registry: &Registry) -> Option<AuthorityFacts> {
+fn authority_facts(shared: &SharedState, registry: &Registry) -> Option<AuthorityFacts> {
     let authority = registry.authority.as_ref()?;
     let mut facts = AuthorityFacts {
         id: authority.id.clone(),

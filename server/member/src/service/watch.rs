@@ -8,6 +8,7 @@
 //! Never     holds the hub's lock while it waits.
 
 use crate::{
+    handle::Member,
     peer::transport::forwarding::{DetachedWatchers, WatchInput},
     service::authorizer::cancel_reason,
     state::{StateMessage, shared::SharedState, wake_all},
@@ -44,6 +45,23 @@ pub struct WatchStream {
     failure: OnceLock<RpcError>,
     /// The caller, as of the last time that its token was valid.
     last_identity: Mutex<Option<Identity>>,
+}
+
+impl Member {
+    /// Opens a stream without watchers.
+    pub fn watch_stream(&self) -> WatchStream {
+        WatchStream::open(self.shared.clone(), self.client.clone())
+    }
+
+    /// Sets whether a busy stream may send several revisions of a synced watcher in one response (WATCH-25).
+    pub fn set_watch_gathering(&self, gathering: bool) {
+        self.shared.hub().set_gathering(gathering);
+    }
+
+    /// Sets the bound for the events that wait in all streams together.
+    pub fn set_event_bytes_max(&self, bytes: usize) {
+        self.shared.hub().bound_outboxes(bytes);
+    }
 }
 
 impl WatchStream {

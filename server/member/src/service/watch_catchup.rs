@@ -7,17 +7,18 @@
 
 use crate::{
     service::reads::ONLY_STORE_DAMAGED,
-    state::{ClusterState, HubLock, Lifecycle, Signal, threads::IDLE, wake_all},
-    types::MemberClock,
+    state::{shared::SharedState, threads::IDLE, wake_all},
 };
 use bytes::Bytes;
-use cairn_core::repair::is_of_store;
-use cairn_core::watch::{
-    CatchUpStep, HistoryError, ReaderHistory,
-    catchup::{History, HistoryChunk},
+use cairn_core::{
+    repair::is_of_store,
+    watch::{
+        CatchUpStep, HistoryError, ReaderHistory,
+        catchup::{History, HistoryChunk},
+    },
 };
 use cairn_engine::{io, rechecking};
-use cairn_mvcc::{Event, KeyRange, OpError, Reader, Revision, RevisionEvents};
+use cairn_mvcc::{Event, KeyRange, OpError, Revision, RevisionEvents};
 use std::{
     cell::{Cell, RefCell},
     sync::Arc,
@@ -30,32 +31,21 @@ const OLD_VALUES_AHEAD: usize = 128;
 /// etcd's Go client resumes a watch at once, and may know no other member. This bounds the rate of its attempts.
 const PAUSE_AFTER_DAMAGE: Duration = Duration::from_millis(20);
 
-/// The parts of the member that this thread uses.
-pub(crate) struct CatchUpParts {
-    pub clock: MemberClock,
-    pub hub: Arc<HubLock>,
-    pub reader: Reader,
-    /// Signalled when a watcher lags.
-    pub signal: Arc<Signal>,
-    pub cluster: Arc<ClusterState>,
-    pub life: Arc<Lifecycle>,
-}
-
-pub(crate) fn run(parts: &CatchUpParts) {
-    let history = ReaderHistory::new(parts.reader.clone());
+pub(crate) fn run(shared: &SharedState) {
+    let history = ReaderHistory::new(shared.reads.reader.clone());
     let mut wakes = Vec::new();
-    while parts.signal.drain(&mut wakes, IDLE) && !parts.life.is_ended() {
+    while shared.queues.catchup.drain(&mut wakes, IDLE) && !shared.life.is_ended() {
         wakes.clear();
-        if let Err(error) = catch_up(parts, &history) {
-            parts.life.fail(error);
+        if let Err(error) = catch_up(shared, &history) {
+            shared.life.fail(error);
         }
     }
 }
 
-fn catch_up(parts: &CatchUpParts, history: &ReaderHistory) -> Result<(), HistoryError> {
-    while !parts.life.is_ended() {
+fn catch_up(shared: &SharedState, history: &ReaderHistory) -> Result<(), HistoryError> {
+    while !shared.life.is_ended() {
         let (step, wakers) = {
-            let mut hub = parts.hub.lock();
+            let mut hub = shared.hub();
             (hub.plan(history)?, hub.take_wakers())
         };
         wake_all(wakers);
@@ -70,16 +60,16 @@ fn catch_up(parts: &CatchUpParts, history: &ReaderHistory) -> Result<(), History
         };
         // Continuous backups and mirrors keep these events for good.
         let read = || rechecking(|| plan.read(&ReadAheadHistory::new(history)));
-        let slice = io::waiting(parts.clock.now_ms(), None, read);
+        let slice = io::waiting(shared.clock.now_ms(), None, read);
         if slice.is_err() {
             std::thread::sleep(PAUSE_AFTER_DAMAGE);
         }
         let wakers = {
-            let mut hub = parts.hub.lock();
+            let mut hub = shared.hub();
             match slice {
                 Err(HistoryError::Failed(OpError::Engine(damage))) if is_of_store(&damage) => {
-                    parts.life.damage.report(damage);
-                    let is_alone = !parts.cluster.has_peers();
+                    shared.life.damage.report(damage);
+                    let is_alone = !shared.cluster.has_peers();
                     hub.fail_plan(is_alone.then_some(ONLY_STORE_DAMAGED.text));
                 }
                 slice => hub.deliver(slice?, history)?,

@@ -8,21 +8,13 @@
 //!           2. a caller learns nothing about keys that it may not write.
 //! Never     decides which branch of a transaction runs: both count.
 
-use crate::{
-    service::{
-        authorizer::Authorizer,
-        reads::{ReadCost, StoreReader},
-    },
-    settings::options::MemberOptions,
-    types::ClientContext,
-};
+use crate::{handle::Member, service::reads::ReadCost};
 use bytes::Bytes;
 use cairn_core::{RpcError, convert};
 use cairn_proto::{
     errors,
     etcdserverpb::{DeleteRangeRequest, TxnRequest, request_op::Request},
 };
-use std::sync::Arc;
 
 /// A write of up to this many single keys needs no estimate, because the request size limit bounds each old value.
 const SINGLE_KEYS_MAX: usize = 8;
@@ -33,45 +25,32 @@ const TOO_MUCH_MEMORY: RpcError = RpcError {
     ..errors::REQUEST_TOO_LARGE
 };
 
-pub(crate) struct WriteMemoryGuard {
-    pub options: Arc<MemberOptions>,
-    pub auth: Arc<Authorizer>,
-    pub reads: Arc<StoreReader>,
-}
-
-impl WriteMemoryGuard {
-    pub(crate) async fn check_delete(
-        &self,
-        client: &ClientContext,
-        request: &DeleteRangeRequest,
-    ) -> Result<(), RpcError> {
-        self.check(client, std::slice::from_ref(request)).await
+impl Member {
+    pub(crate) async fn check_delete_memory(&self, request: &DeleteRangeRequest) -> Result<(), RpcError> {
+        self.check_memory(std::slice::from_ref(request)).await
     }
 
-    pub(crate) async fn check_txn(
-        &self,
-        client: &ClientContext,
-        request: &TxnRequest,
-    ) -> Result<(), RpcError> {
+    pub(crate) async fn check_txn_memory(&self, request: &TxnRequest) -> Result<(), RpcError> {
         let mut changed = Vec::new();
         add_changed_keys(request, &mut changed);
-        self.check(client, &changed).await
+        self.check_memory(&changed).await
     }
 
-    async fn check(&self, client: &ClientContext, changed: &[DeleteRangeRequest]) -> Result<(), RpcError> {
-        let bytes_max = self.options.request_memory_bytes_max;
+    async fn check_memory(&self, changed: &[DeleteRangeRequest]) -> Result<(), RpcError> {
+        let bytes_max = self.shared.options.request_memory_bytes_max;
         let are_few =
             changed.len() <= SINGLE_KEYS_MAX && changed.iter().all(|keys| keys.range_end.is_empty());
-        if are_few || self.reads.reader.is_small(bytes_max) {
+        if are_few || self.shared.reads.reader.is_small(bytes_max) {
             return Ok(());
         }
         let estimate = |()| {
             let ops = Vec::from_iter(changed.iter().cloned().map(convert::delete_op));
-            self.reads
-                .read_repeatable(client.id, ReadCost::Long, move |reader| reader.write_fits(&ops, bytes_max))
+            self.shared.reads.read_repeatable(self.client.id, ReadCost::Long, move |reader| {
+                reader.write_fits(&ops, bytes_max)
+            })
         };
-        let fits = self.auth.guarded(
-            client,
+        let fits = self.shared.auth.guarded(
+            &self.client,
             (),
             |grants, ()| changed.iter().try_for_each(|keys| grants.write(&keys.key, &keys.range_end)),
             estimate,

@@ -31,8 +31,8 @@ pub(crate) use journal::{EventJournal, LeaseListener};
 pub(crate) use leases::LeaseTable;
 pub(crate) use lifecycle::Lifecycle;
 pub(crate) use queues::{
-    CheckpointMessage, LocalProposal, ReadWaiter, ReplicaInput, ReplicaMessage, ReplyTo, Signal,
-    StateMessage, ThreadQueues,
+    CheckpointMessage, LocalProposal, ReadWaiter, ReplicaInput, ReplicaMessage, ReplyTo, StateMessage,
+    ThreadQueues,
 };
 pub(crate) use raft::RaftStatus;
 pub(crate) use removed::NodeStatus;

@@ -125,4 +125,4 @@ pub(crate) enum CheckpointMessage {
 }
 
 /// A wake-up without a message.
-pub(crate) type Signal = Inbox<()>;
+type Signal = Inbox<()>;

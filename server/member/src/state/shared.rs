@@ -9,8 +9,13 @@
 
 use crate::{
     peer::table::Peers,
-    raft::proposer::Proposer,
-    service::{authorizer::Authorizer, reads::StoreReader},
+    raft::{linearizer::Linearizer, proposer::Proposer},
+    scheduling::fair_semaphore::FairSemaphore,
+    service::{
+        authorizer::Authorizer, backups::BackupTracker, leader_clock::LeaderClock,
+        lease_forwarder::LeaseForwarder, lease_memory::LeaseMemoryGuard, passwords::PasswordHasher,
+        reads::StoreReader, slices::SliceHasher,
+    },
     settings::options::MemberOptions,
     state::{
         ClusterState, CompactionClients, EventJournal, HubLock, LeaseTable, Lifecycle, RaftStatus,
@@ -22,29 +27,46 @@ use crate::{
         observer::{EndReason, Observer},
     },
 };
-use cairn_core::{ClusterId, MemberId, limits::cell::LimitsCell, watch::Hub};
-use std::sync::{Arc, MutexGuard, atomic::Ordering};
+use cairn_core::{
+    ClusterId, MemberId, history::History, limits::cell::LimitsCell, timeline::Timeline, watch::Hub,
+};
+use std::{
+    sync::{Arc, Mutex, MutexGuard, atomic::Ordering},
+    thread::JoinHandle,
+};
 
-/// The parts that the threads and the tasks for peers work with.
+/// The context of a member's services, threads and tasks.
 pub(crate) struct SharedState {
     pub options: Arc<MemberOptions>,
     pub observer: Arc<dyn Observer>,
     pub member_id: MemberId,
     pub cluster_id: ClusterId,
     pub clock: MemberClock,
-    pub hub: Arc<HubLock>,
+    pub hub: HubLock,
     pub raft: Arc<RaftStatus>,
     pub peers: Arc<Peers>,
     pub queues: Arc<ThreadQueues>,
     pub reads: Arc<StoreReader>,
+    pub linearizer: Arc<Linearizer>,
     pub proposer: Arc<Proposer>,
     pub compaction_clients: CompactionClients,
     pub journal: EventJournal,
-    pub leases: Arc<LeaseTable>,
+    pub leases: LeaseTable,
+    pub lease_forwarder: LeaseForwarder,
+    pub lease_memory: LeaseMemoryGuard,
+    /// Bounds the lists of a lease's keys. The memory budget covers a list only once its size is known.
+    pub key_lists: FairSemaphore,
+    pub timeline: Arc<Mutex<Timeline>>,
+    pub history: Arc<Mutex<History>>,
+    pub backups: Arc<BackupTracker>,
+    pub leader_clock: Arc<LeaderClock>,
+    pub slices: SliceHasher,
+    pub passwords: PasswordHasher,
     pub auth: Arc<Authorizer>,
     pub limits: Arc<LimitsCell>,
     pub cluster: Arc<ClusterState>,
     pub life: Arc<Lifecycle>,
+    pub threads: parking_lot::Mutex<Vec<JoinHandle<()>>>,
     /// The last field, so that the directory stays locked until all others are dropped.
     pub disk: Arc<MemberDisk>,
 }

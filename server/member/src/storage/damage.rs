@@ -9,12 +9,12 @@
 //! Never     gives up, or ends a member that is alone: its clients may never read the corrupt part.
 
 use crate::{
+    handle::Member,
     peer::{
         client::hashes::other_members,
         replication::repair::{FetchError, RECOVER_ADVICE, ROUND, ROUNDS_SILENT, Requester, StoreFetcher},
         transport::snapshot::intake::ReceivedStore,
     },
-    service::membership::MembershipHandler,
     state::shared::SharedState,
     storage::disk::{files::StoreReplacement, replaced::ReplacementMarker},
     types::observer::EndReason,
@@ -37,20 +37,16 @@ const REPLAY_POLL: Duration = Duration::from_millis(50);
 
 /// Returns a task that runs until the member has ended. While there is no corruption, it keeps no file of the member
 /// open.
-pub(crate) fn monitor(
-    shared: &Arc<SharedState>,
-    membership: &Arc<MembershipHandler>,
-) -> impl Future<Output = ()> + use<> {
+pub(crate) fn monitor(shared: &Arc<SharedState>) -> impl Future<Output = ()> + use<> {
     let mut reports = shared.life.damage.reports();
     let shared = Arc::downgrade(shared);
-    let membership = Arc::downgrade(membership);
     async move {
         let first = reports.wait_for(Option::is_some).await.ok().and_then(|found| found.clone());
         let Some(damage) = first else { return };
-        let Some((shared, membership)) = shared.upgrade().zip(membership.upgrade()) else { return };
+        let Some(member) = shared.upgrade().map(Member::new) else { return };
         tokio::select! {
-            () = StoreRepair::new(&shared, &membership, reports).run(damage) => {}
-            _ = shared.life.wait_ended() => {}
+            () = StoreRepair::new(&member, reports).run(damage) => {}
+            _ = member.shared.life.wait_ended() => {}
         }
     }
 }
@@ -70,7 +66,7 @@ pub(crate) async fn clear_old_alarm(shared: Arc<SharedState>, marker: Replacemen
 
 async fn try_clear_alarm(shared: &SharedState) -> Result<(), RpcError> {
     // The new store may be older than the alarm.
-    shared.proposer.linearizer.catch_up().await?;
+    shared.linearizer.catch_up().await?;
     if shared.cluster.has_corrupt_alarm() && !shared.life.damage.has_raised_alarm.load(Ordering::Acquire) {
         propose_alarm(shared, AlarmAction::Deactivate).await?;
     }
@@ -78,8 +74,7 @@ async fn try_clear_alarm(shared: &SharedState) -> Result<(), RpcError> {
 }
 
 struct StoreRepair<'a> {
-    shared: &'a SharedState,
-    membership: &'a MembershipHandler,
+    member: &'a Member,
     fetcher: StoreFetcher<'a>,
     /// It has changed if corruption was found since the alarm was last on. An operator's `alarm disarm` lasts until
     /// then.
@@ -87,20 +82,16 @@ struct StoreRepair<'a> {
 }
 
 impl<'a> StoreRepair<'a> {
-    fn new(
-        shared: &'a SharedState,
-        membership: &'a MembershipHandler,
-        mut reports: watch::Receiver<Option<Error>>,
-    ) -> StoreRepair<'a> {
-        let SharedState { options, peers, cluster_id, member_id, .. } = shared;
+    fn new(member: &'a Member, mut reports: watch::Receiver<Option<Error>>) -> StoreRepair<'a> {
+        let SharedState { options, peers, cluster_id, member_id, .. } = &*member.shared;
         let fetcher =
             StoreFetcher::new(options, &peers.incoming, *cluster_id, *member_id, Requester::Running);
         reports.mark_changed();
-        StoreRepair { shared, membership, fetcher, reports }
+        StoreRepair { member, fetcher, reports }
     }
 
     async fn run(mut self, damage: Error) {
-        let shared = self.shared;
+        let shared = &self.member.shared;
         warn!(
             error = without_advice(&damage),
             "the store is damaged; requests that read the damage fail until its repair"
@@ -113,7 +104,7 @@ impl<'a> StoreRepair<'a> {
             let wanted = applied.max(shared.disk.wal.first_index() - 1);
             hold.fit(wanted, shared.disk.db.held_bytes());
             if let Some(store) = self.fetch(LogIndex(wanted)).await {
-                if let Err(reason) = self.membership.hand_over().await {
+                if let Err(reason) = self.member.hand_over().await {
                     debug!("{reason}");
                 }
                 return shared.replace_store(StoreReplacement::Repair(store, damage));
@@ -134,7 +125,7 @@ impl<'a> StoreRepair<'a> {
     }
 
     async fn fetch(&mut self, wanted: LogIndex) -> Option<ReceivedStore> {
-        let shared = self.shared;
+        let shared = &self.member.shared;
         let mut peers = other_members(&shared.cluster.view(), shared.member_id.0);
         peers.sort_by_cached_key(|peer| shared.peers.connected_since(peer.id).is_none());
         for peer in &peers {
@@ -157,7 +148,7 @@ impl<'a> StoreRepair<'a> {
 
     /// Until the replay has ended, the members may be those from before a `--force-new-cluster`.
     async fn wait_for_replay(&self) {
-        let raft = &self.shared.raft;
+        let raft = &self.member.shared.raft;
         let committed = raft.committed.load(Ordering::Acquire);
         while raft.applied_index.load(Ordering::Acquire) < committed {
             sleep(REPLAY_POLL).await;
@@ -166,16 +157,16 @@ impl<'a> StoreRepair<'a> {
 
     /// Returns whether the member should set its store aside first, because 0.3.0 sends none before that.
     fn needs_older_peer(&self) -> bool {
-        let cluster = &self.shared.cluster;
+        let cluster = &self.member.shared.cluster;
         let refuses = |id| self.fetcher.last_error(id) == Some(&FetchError::NotWhileRunning);
         let has_older_peer = cluster.view().members.iter().any(|member| refuses(member.id));
         has_older_peer && cluster.has_quorum_without_self()
     }
 
     fn has_sound_majority(&self) -> bool {
-        let voters = self.shared.cluster.view().members.voters_and_learners().0;
+        let voters = self.member.shared.cluster.view().members.voters_and_learners().0;
         let is_damaged = |id| {
-            id == self.shared.member_id.0
+            id == self.member.shared.member_id.0
                 || matches!(self.fetcher.last_error(id), Some(FetchError::Damaged(_)))
         };
         voters.iter().filter(|id| !is_damaged(**id)).count() > voters.len() / 2
@@ -183,13 +174,13 @@ impl<'a> StoreRepair<'a> {
 
     /// A write that reaches the corruption stops a member. Without an intact majority, that would also end all reads.
     async fn alarm_if_needed(&mut self) {
-        let cluster = &self.shared.cluster;
+        let cluster = &self.member.shared.cluster;
         let has_new_report = self.reports.has_changed().unwrap_or(false);
         let has_leader = cluster.raft.leader.load(Ordering::Acquire) != 0;
         if !cluster.has_corrupt_alarm() {
             let raises = has_new_report && has_leader && !self.has_sound_majority();
-            self.shared.life.damage.has_raised_alarm.store(raises, Ordering::Release);
-            if raises && let Err(error) = propose_alarm(self.shared, AlarmAction::Activate).await {
+            self.member.shared.life.damage.has_raised_alarm.store(raises, Ordering::Release);
+            if raises && let Err(error) = propose_alarm(&self.member.shared, AlarmAction::Activate).await {
                 warn!(error = error.text, "failed to raise the alarm CORRUPT; the next round retries it");
             }
         }

@@ -9,67 +9,58 @@
 //! Never     ends the alarm: `quota` does.
 
 use crate::{
+    handle::Member,
     peer::client::{disk_space::peers_with_space, hashes::other_members},
-    raft::proposer::Proposer,
-    service::membership::MembershipHandler,
     settings::options::MemberOptions,
-    state::{ClusterState, Lifecycle},
-    storage::disk::files::MemberDisk,
+    state::ClusterState,
 };
 use cairn_core::{Command, admission::ClientId};
 use cairn_proto::etcdserverpb::AlarmType;
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 use tracing::debug;
 
 /// How often this member asks the others while it has no room.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Transfers leadership or raises the alarm while the disk is full.
-pub(crate) struct FullDiskMonitor {
-    pub options: Arc<MemberOptions>,
-    pub cluster: Arc<ClusterState>,
-    pub life: Arc<Lifecycle>,
-    pub proposer: Arc<Proposer>,
-    pub membership: Arc<MembershipHandler>,
-    pub disk: Arc<MemberDisk>,
-}
-
-impl FullDiskMonitor {
+impl Member {
     /// Reacts whenever the disk is full, until the member has ended.
-    pub(crate) async fn monitor_disk_space(&self) {
-        let mut short = self.disk.space.shortage();
+    pub async fn monitor_disk_space(self) {
+        let mut short = self.shared.disk.space.shortage();
         loop {
             tokio::select! {
                 // The sender lives as long as the member.
                 found = short.wait_for(Option::is_some) => drop(found),
-                _ = self.life.wait_ended() => return,
+                _ = self.shared.life.wait_ended() => return,
             }
             self.handle_full_disk().await;
             tokio::select! {
                 () = tokio::time::sleep(POLL_INTERVAL) => {}
-                _ = self.life.wait_ended() => return,
+                _ = self.shared.life.wait_ended() => return,
             }
         }
     }
 
     async fn handle_full_disk(&self) {
-        let own = self.cluster.member_id.0;
-        let cluster = self.cluster.view();
+        let own = self.shared.cluster.member_id.0;
+        let cluster = self.shared.cluster.view();
         let (voters, _) = cluster.members.voters_and_learners();
         if !voters.contains(&own) {
             return;
         }
-        let with_space = voters_with_space(&self.cluster, &self.options, &voters).await;
+        let with_space = voters_with_space(&self.shared.cluster, &self.shared.options, &voters).await;
         if with_space.len() > voters.len() / 2 {
-            if self.cluster.leads()
-                && let Some(to) = self.membership.successor(&with_space).await
-                && let Err(error) = self.membership.move_leader(to).await
+            if self.shared.cluster.leads()
+                && let Some(to) = self.successor(&with_space).await
+                && let Err(error) = self.move_leader(to.0).await
             {
                 debug!(error = error.text, "the leader transfer failed; the next round retries it");
             }
         } else if !cluster.alarms.is_on(own, AlarmType::Nospace)
-            && let Err(error) =
-                self.proposer.propose_as_member(ClientId::default(), Command::NoRoom { member_id: own }).await
+            && let Err(error) = self
+                .shared
+                .proposer
+                .propose_as_member(ClientId::default(), Command::NoRoom { member_id: own })
+                .await
         {
             debug!(error = error.text, "failed to raise the alarm NOSPACE; the next round retries it");
         }

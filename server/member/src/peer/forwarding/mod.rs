@@ -6,6 +6,7 @@
 //! Never     sends a write that this member has begun to execute.
 
 pub(crate) mod caller;
+pub(crate) mod forwarder;
 pub(crate) mod monitor;
 mod remote_watch;
 pub(crate) mod watch;

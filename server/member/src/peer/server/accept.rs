@@ -65,7 +65,7 @@ pub(super) async fn serve(
     if request.method() != Method::POST {
         return PeerRejection(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed".to_owned()).into();
     }
-    let shared = member.shared();
+    let shared = &member.shared;
     let path = request.uri().path().to_owned();
     let names_itself = request.headers().contains_key(NAMES_ITSELF);
     let knows_limits = request.headers().contains_key(KNOWS_LIMITS);

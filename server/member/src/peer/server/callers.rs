@@ -72,7 +72,7 @@ fn forbidden(reason: &str) -> PeerRejection {
 impl Member {
     /// Returns the refusal for a request at the peer port, unless it names a member as its sender.
     pub fn reject_stranger(&self, is_certified: bool, headers: &HeaderMap) -> Option<Response<ResponseBody>> {
-        let shared = self.shared();
+        let shared = &self.shared;
         match admit(shared, is_certified, headers) {
             Ok(CallerKind::Member) => None,
             Ok(_) => Some(reply(StatusCode::FORBIDDEN, "the caller does not name itself\n")),

@@ -48,7 +48,7 @@ pub async fn accept_forwarded_call(
     is_certified: bool,
     request: Request<IncomingBody>,
 ) -> Result<ForwardedCall, Response<ResponseBody>> {
-    let shared = member.shared();
+    let shared = &member.shared;
     admit(shared, is_certified, request.headers())?;
     let (mut call, _) = read_first::<ForwardedCall>(shared, request).await?;
     if !is_certified {

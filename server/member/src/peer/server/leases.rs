@@ -9,7 +9,7 @@ use crate::{
     handle::Member,
     peer::transport::http::reply,
     service::lease_forwarder::{RENEW, TIME_LEFT},
-    types::{Caller, ClientContext},
+    types::Caller,
 };
 use cairn_core::RpcError;
 use cairn_host::{
@@ -73,12 +73,7 @@ fn http_error(error: RpcError, status: StatusCode) -> (StatusCode, &'static str)
 
 async fn renew(member: &Member, body: &[u8]) -> LeaseReply {
     let pb::LeaseKeepAliveRequest { id } = Message::decode(body).map_err(|_| NO_REQUEST)?;
-    let ttl = member
-        .parts
-        .leases
-        .renew_here(&member.client, id)
-        .await
-        .map_err(|error| http_error(error, StatusCode::BAD_REQUEST))?;
+    let ttl = member.renew_here(id).await.map_err(|error| http_error(error, StatusCode::BAD_REQUEST))?;
     if ttl == 0 {
         return Err(NO_LEASE);
     }
@@ -89,16 +84,16 @@ async fn time_left(member: &Member, body: &[u8]) -> LeaseReply {
     let request: leasepb::LeaseInternalRequest = Message::decode(body).map_err(|_| NO_REQUEST)?;
     let ttl_request = request.lease_time_to_live_request.ok_or(NO_REQUEST)?;
     let failed = |error| http_error(error, StatusCode::INTERNAL_SERVER_ERROR);
-    if !member.shared().cluster.leads() {
+    if !member.shared.cluster.leads() {
         return Err(failed(errors::NOT_PRIMARY));
     }
     // Only a member that surely leads knows when a lease ends (R18).
     member.linearize().await.map_err(failed)?;
     pass!("beforeLookupWhenForwardLeaseTimeToLive");
-    let itself = ClientContext { caller: Caller::Itself, id: member.client.id };
+    let itself = member.called_by(Caller::Itself);
     // The member that passed the question on knows the client. It checks the client's rights when it gets this answer
     // (AUTH-8).
-    let response = member.parts.leases.time_to_live_here(&itself, ttl_request).await.map_err(failed)?;
+    let response = itself.time_to_live_here(ttl_request).await.map_err(failed)?;
     if response.ttl < 0 {
         return Err(NO_LEASE);
     }

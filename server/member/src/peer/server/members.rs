@@ -16,7 +16,7 @@ use crate::{
         },
         transport::http::{REQUEST_BYTES_MAX, json_reply, reply},
     },
-    types::{Caller, ClientContext},
+    types::Caller,
 };
 use cairn_core::MemberId;
 use cairn_host::net::transport::{body::ResponseBody, upload::IncomingBody};
@@ -49,7 +49,7 @@ pub(crate) async fn serve_to(
             promote(member, caller_kind, &id[1..], request.headers()).await
         }
         None if request.method() == Method::GET && path == HASH_SLICE => {
-            slices::serve(&member.parts.checker.slices, caller_kind, request).await
+            slices::serve(&member.shared.slices, caller_kind, request).await
         }
         None if request.method() == Method::GET => hash_kv(member, request).await,
         promote => {
@@ -80,10 +80,10 @@ async fn promote(
         (None, CallerKind::Member) => Caller::Itself,
         (None, CallerKind::Unnamed) => Caller::Nobody,
     };
-    let client = ClientContext { caller, id: member.client.id };
+    let member = member.called_by(caller);
     let promoted = async {
-        member.shared().auth.check_root(&client).await?;
-        member.parts.membership.promote_here(&client, MemberId(id)).await
+        member.shared.auth.check_root(&member.client).await?;
+        member.promote_here(MemberId(id)).await
     };
     match promoted.await {
         Ok(members) => json_reply(format!("{}\n", records(members))),
@@ -124,7 +124,7 @@ async fn hash_kv(member: &Member, request: Request<IncomingBody>) -> Response<Re
         Some(false) => Some(HashKind::Fresh),
         None => None,
     };
-    match member.parts.maintenance.hash_for_peer(&member.client, revision, which).await {
+    match member.hash_for_peer(revision, which).await {
         Ok(done) => json_reply(hash_json(&done).to_string()),
         Err(error) => {
             let text = error.text.strip_prefix("etcdserver: ").unwrap_or(error.text);

@@ -46,7 +46,7 @@ pub async fn serve_from(
     is_certified: bool,
     request: Request<IncomingBody>,
 ) -> Response<ResponseBody> {
-    let shared = member.shared();
+    let shared = &member.shared;
     let path = request.uri().path();
     if accept::is_ours(path) {
         return accept::serve(member, address, request).await;

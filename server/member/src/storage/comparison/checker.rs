@@ -9,12 +9,8 @@
 //! Never     evaluates the hashes, which `cairn_core::divergence` does, and never repairs data.
 
 use crate::{
+    handle::Member,
     peer::client::hashes::{HashKind, HashQuery, PeerAddress, other_members},
-    raft::{linearizer::Linearizer, proposer::Proposer},
-    service::{reads::StoreReader, slices::SliceHasher},
-    settings::options::MemberOptions,
-    state::{ClusterState, Lifecycle},
-    types::observer::Observer,
 };
 use cairn_core::{
     Command, MemberId, RpcError,
@@ -23,7 +19,7 @@ use cairn_core::{
 };
 use cairn_mvcc::HashDone;
 use cairn_proto::etcdserverpb as pb;
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, sleep};
 use tracing::{debug, error, info, warn};
 
@@ -35,23 +31,11 @@ const TIE_TIMEOUT: Duration = Duration::from_secs(5);
 const STORE_TIMEOUT: Duration = Duration::from_secs(600);
 const OWN_HASH_TIMES: u32 = 4;
 
-/// Compares the data of a running member with its peers'.
-pub(crate) struct CorruptionChecker {
-    pub options: Arc<MemberOptions>,
-    pub observer: Arc<dyn Observer>,
-    pub cluster: Arc<ClusterState>,
-    pub life: Arc<Lifecycle>,
-    pub linearizer: Arc<Linearizer>,
-    pub reads: Arc<StoreReader>,
-    pub proposer: Arc<Proposer>,
-    pub slices: Arc<SliceHasher>,
-}
-
-impl CorruptionChecker {
+impl Member {
     pub(super) async fn watch_compactions(&self) {
-        let Some(period) = self.options.compare.compactions_every else { return };
+        let Some(period) = self.shared.options.compare.compactions_every else { return };
         let mut due = every(period);
-        let mut purged = self.reads.purged.subscribe();
+        let mut purged = self.shared.reads.purged.subscribe();
         let mut checked = 0;
         loop {
             tokio::select! {
@@ -60,18 +44,18 @@ impl CorruptionChecker {
                 _ = due.tick() => {}
             }
             purged.mark_unchanged();
-            if *self.life.ready.borrow() {
+            if *self.shared.life.ready.borrow() {
                 checked = self.compare_compactions(checked).await;
             }
         }
     }
 
     pub(super) async fn watch_stores(&self) {
-        let Some(period) = self.options.compare.stores_every else { return };
+        let Some(period) = self.shared.options.compare.stores_every else { return };
         let mut due = every(period);
         loop {
             due.tick().await;
-            if *self.life.ready.borrow() {
+            if *self.shared.life.ready.borrow() {
                 self.compare_stores().await;
             }
         }
@@ -84,7 +68,7 @@ impl CorruptionChecker {
         if peers.is_empty() {
             return checked;
         }
-        let hashes = self.reads.reader.compaction_hashes();
+        let hashes = self.shared.reads.reader.compaction_hashes();
         let unchecked = hashes.into_iter().rev().filter(|own| own.hash_revision > checked);
         for own in unchecked {
             let (decision, peer_hashes) = self.compare_one_compaction(own, &peers).await;
@@ -105,10 +89,10 @@ impl CorruptionChecker {
         peers: &[PeerAddress],
     ) -> (HashComparison, Vec<(u64, Option<HashDone>)>) {
         let began = Instant::now();
-        let timeout = self.options.peer_timeouts().silence();
+        let timeout = self.shared.options.peer_timeouts().silence();
         loop {
             let hashes = self.fetch_hashes(own.hash_revision, HashKind::Remembered, timeout, peers).await;
-            let decision = compare_compaction((self.cluster.member_id.0, own), &hashes);
+            let decision = compare_compaction((self.shared.cluster.member_id.0, own), &hashes);
             let may_change =
                 decision == HashComparison::Divided && hashes.iter().any(|(_, hash)| hash.is_none());
             if !may_change || began.elapsed() > TIE_TIMEOUT {
@@ -126,17 +110,17 @@ impl CorruptionChecker {
         }
         let compared = async {
             let began = Instant::now();
-            let first = self.reads.hash_store(ClientId::default(), 0, true).await?;
+            let first = self.shared.reads.hash_store(ClientId::default(), 0, true).await?;
             let timeout = STORE_TIMEOUT + began.elapsed() * OWN_HASH_TIMES;
             let peer_hashes = self.fetch_hashes(first.hash_revision, HashKind::Fresh, timeout, &peers).await;
             // After this, a peer that is ahead of this member is ahead of everything that was committed.
-            self.linearizer.linearize().await?;
-            let second = self.reads.hash_store(ClientId::default(), 0, true).await?;
+            self.shared.linearizer.linearize().await?;
+            let second = self.shared.reads.hash_store(ClientId::default(), 0, true).await?;
             Ok::<_, RpcError>((first, second, peer_hashes))
         };
         match compared.await {
             Ok((first, second, peer_hashes)) => {
-                let decision = compare_stores((self.cluster.member_id.0, first), second, &peer_hashes);
+                let decision = compare_stores((self.shared.cluster.member_id.0, first), second, &peer_hashes);
                 self.log_decision("finished peer corruption check", &first, &decision);
                 self.raise_alarms(&decision, &first, &peer_hashes, None).await;
             }
@@ -147,7 +131,7 @@ impl CorruptionChecker {
     }
 
     pub(super) fn peers_to_compare(&self) -> Vec<PeerAddress> {
-        other_members(&self.cluster.view(), self.cluster.member_id.0)
+        other_members(&self.shared.cluster.view(), self.shared.cluster.member_id.0)
     }
 
     async fn fetch_hashes(
@@ -157,11 +141,11 @@ impl CorruptionChecker {
         timeout: Duration,
         peers: &[PeerAddress],
     ) -> Vec<(u64, Option<HashDone>)> {
-        let dialer = self.options.dialer.clone();
+        let dialer = self.shared.options.dialer.clone();
         let query = HashQuery {
             dialer,
-            cluster: self.cluster.cluster_id,
-            own: self.cluster.member_id,
+            cluster: self.shared.cluster.cluster_id,
+            own: self.shared.cluster.member_id,
             revision,
             kind,
             timeout,
@@ -183,7 +167,7 @@ impl CorruptionChecker {
             equal = matches!(decision, HashComparison::Equal | HashComparison::Open),
             "{message}"
         );
-        self.observer.compared(!decision.blamed().is_empty());
+        self.shared.observer.compared(!decision.blamed().is_empty());
     }
 
     /// Raises the alarm for the members with wrong data. Returns false if the caller should try again. `from` is the
@@ -200,7 +184,8 @@ impl CorruptionChecker {
             return true;
         }
         let hex = |id: &u64| format!("{id:x}");
-        let hashes = [(self.cluster.member_id.0, Some(*own))].into_iter().chain(peer_hashes.iter().copied());
+        let hashes =
+            [(self.shared.cluster.member_id.0, Some(*own))].into_iter().chain(peer_hashes.iter().copied());
         let hashes = hashes.map(|(id, done)| {
             let done = done.map_or("none".to_owned(), |done| {
                 format!("{} of {} above {}", done.hash, done.hash_revision, done.compact_revision)
@@ -215,7 +200,7 @@ impl CorruptionChecker {
             "members hold different data"
         );
         for &member_id in blamed {
-            if self.cluster.view().alarms.is_on(member_id, pb::AlarmType::Corrupt) {
+            if self.shared.cluster.view().alarms.is_on(member_id, pb::AlarmType::Corrupt) {
                 continue;
             }
             let alarm = pb::AlarmRequest {
@@ -224,7 +209,7 @@ impl CorruptionChecker {
                 alarm: pb::AlarmType::Corrupt as i32,
             };
             if let Err(error) =
-                self.proposer.propose_as_member(ClientId::default(), Command::Alarm(alarm)).await
+                self.shared.proposer.propose_as_member(ClientId::default(), Command::Alarm(alarm)).await
             {
                 warn!(error = error.text, "failed to raise the alarm CORRUPT");
                 return false;

@@ -8,8 +8,9 @@
 //!           4. nothing is held between two slices, so a round outlasts any number of compactions.
 //! Never     evaluates the hashes, which `cairn_core::divergence` does, and never sets the pace, which `progress` does.
 
-use super::checker::{CorruptionChecker, every};
+use super::checker::every;
 use crate::{
+    handle::Member,
     peer::client::{
         hashes::HashError,
         slices::{PeerSliceHash, SliceClient, is_out_of_step},
@@ -41,38 +42,38 @@ const RETRY: Duration = Duration::from_millis(50);
 const RECENT_COST_PART: u64 = 4;
 
 /// Compares slices in each period in which this member leads, until the caller drops this future.
-pub(super) async fn run(checker: &CorruptionChecker, period: Duration) {
+pub(super) async fn run(member: &Member, period: Duration) {
     let mut due = every(period);
     let mut applied_index = 0;
     loop {
         due.tick().await;
         let applied_before = applied_index;
-        applied_index = checker.slices.status().applied_index;
-        if let Some(mut comparison) = PeriodComparison::begin(checker, period, applied_before).await {
+        applied_index = member.shared.slices.status().applied_index;
+        if let Some(mut comparison) = PeriodComparison::begin(member, period, applied_before).await {
             comparison.run().await;
         }
     }
 }
 
 /// Returns whether this member leads, and no member is known to hold wrong data.
-fn may_compare(checker: &CorruptionChecker) -> bool {
-    *checker.life.ready.borrow() && !checker.cluster.view().alarms.has(AlarmType::Corrupt)
+fn may_compare(member: &Member) -> bool {
+    *member.shared.life.ready.borrow() && !member.shared.cluster.view().alarms.has(AlarmType::Corrupt)
 }
 
 /// Returns a client for requests on which a peer works for this long.
-fn client(checker: &CorruptionChecker, work: Duration) -> SliceClient {
+fn client(member: &Member, work: Duration) -> SliceClient {
     SliceClient {
-        dialer: checker.options.dialer.clone(),
-        cluster: checker.cluster.cluster_id,
-        own: checker.cluster.member_id,
-        progress: Some(checker.slices.progress()),
-        timeout: work + checker.options.peer_timeouts().request(),
+        dialer: member.shared.options.dialer.clone(),
+        cluster: member.shared.cluster.cluster_id,
+        own: member.shared.cluster.member_id,
+        progress: Some(member.shared.slices.progress()),
+        timeout: work + member.shared.options.peer_timeouts().request(),
     }
 }
 
 /// The work of one period.
 struct PeriodComparison<'c> {
-    checker: &'c CorruptionChecker,
+    member: &'c Member,
     period: Duration,
     began: Instant,
     /// The peers that take part.
@@ -94,17 +95,17 @@ struct HashedSlice {
 impl<'c> PeriodComparison<'c> {
     /// Finds the peers that have applied at least what this member had a period ago. Returns `None` if there is
     /// nothing to compare.
-    async fn begin(checker: &'c CorruptionChecker, period: Duration, applied_before: u64) -> Option<Self> {
-        if !may_compare(checker) {
+    async fn begin(member: &'c Member, period: Duration, applied_before: u64) -> Option<Self> {
+        if !may_compare(member) {
             return None;
         }
-        let own = checker.slices.status();
+        let own = member.shared.slices.status();
         let mut peers = BTreeSet::new();
         let mut revision = own.revision;
         let mut has_newcomer = own.is_newcomer;
-        for (id, status) in client(checker, Duration::ZERO).statuses(&checker.peers_to_compare()).await {
+        for (id, status) in client(member, Duration::ZERO).statuses(&member.peers_to_compare()).await {
             let Ok(status) = status.inspect_err(|error| log_absence(id, error)) else { continue };
-            checker.slices.adopt(status.progress);
+            member.shared.slices.adopt(status.progress);
             if status.applied_index >= applied_before {
                 peers.insert(id);
                 revision = revision.min(status.revision);
@@ -115,9 +116,9 @@ impl<'c> PeriodComparison<'c> {
             return None;
         }
         let end = Revision::new(revision + 1, 0);
-        checker.slices.update(|progress| progress.begin_period(end, has_newcomer));
-        checker.slices.note_compared();
-        Some(PeriodComparison { checker, period, began: Instant::now(), peers, end })
+        member.shared.slices.update(|progress| progress.begin_period(end, has_newcomer));
+        member.shared.slices.note_compared();
+        Some(PeriodComparison { member, period, began: Instant::now(), peers, end })
     }
 
     /// Returns `None` if the period ends early.
@@ -128,7 +129,7 @@ impl<'c> PeriodComparison<'c> {
 
     /// Compares the changes since the last period, for at most half of this one. The round finds the rest.
     async fn compare_recent(&mut self) -> Option<()> {
-        let slices = &self.checker.slices;
+        let slices = &self.member.shared.slices;
         let end = self.end;
         let mut from = slices.progress().recent;
         while from < end {
@@ -141,7 +142,7 @@ impl<'c> PeriodComparison<'c> {
 
     /// Continues the round to its end, or to the end of the period.
     async fn continue_round(&mut self) -> Option<()> {
-        let slices = &self.checker.slices;
+        let slices = &self.member.shared.slices;
         while let Some(from) = slices.progress().next_in_round() {
             if from < self.end {
                 let HashedSlice { own, peers, .. } = self.compare(from, 1).await?;
@@ -163,51 +164,52 @@ impl<'c> PeriodComparison<'c> {
     }
 
     async fn end_round(&self) {
-        let checker = self.checker;
+        let member = self.member;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        checker.slices.update(|progress| progress.end_round(now.as_secs() as i64));
-        checker.observer.compared(false);
-        let complete = !checker.slices.progress().has_gaps;
+        member.shared.slices.update(|progress| progress.end_round(now.as_secs() as i64));
+        member.shared.observer.compared(false);
+        let complete = !member.shared.slices.progress().has_gaps;
         // The peers learn of the end from the question. Their answers are of no use.
-        let mut peers = checker.peers_to_compare();
+        let mut peers = member.peers_to_compare();
         peers.retain(|peer| self.peers.contains(&peer.id));
-        client(checker, Duration::ZERO).statuses(&peers).await;
+        client(member, Duration::ZERO).statuses(&peers).await;
         info!(revision = self.end.main - 1, complete, "finished a round of comparisons");
     }
 
     /// Compares the slice that begins at `from`, and rests for this part of its cost. Returns `None` if no peer was
     /// compared, or if members differ.
     async fn compare(&mut self, from: Revision, cost_part: u64) -> Option<HashedSlice> {
-        let checker = self.checker;
+        let member = self.member;
         let began = Instant::now();
-        let own_id = checker.cluster.member_id;
+        let own_id = member.shared.cluster.member_id;
         let mut hashed = self.hash_on_all(from..self.end).await?;
         if !hashed.compare(own_id).blamed().is_empty() {
             hashed = self.hash_on_all(hashed.slice.revisions).await?;
             let decision = hashed.compare(own_id);
             if !decision.blamed().is_empty() {
-                checker.observer.compared(true);
+                member.shared.observer.compared(true);
                 let own = hashed.slice.as_hash(hashed.own.hash);
-                checker.raise_alarms(&decision, &own, &hashed.peers, Some(from.main)).await;
+                member.raise_alarms(&decision, &own, &hashed.peers, Some(from.main)).await;
                 return None;
             }
             warn!("from-revision" = from.main, "hashes of a slice differed once, and not again");
         }
-        sleep(checker.slices.progress().rest(hashed.cost / cost_part, began.elapsed(), self.period)).await;
+        sleep(member.shared.slices.progress().rest(hashed.cost / cost_part, began.elapsed(), self.period))
+            .await;
         Some(hashed)
     }
 
     /// Hashes a beginning of `revisions` here and on the peers. Returns `None` if no peer has a hash of it.
     async fn hash_on_all(&mut self, mut revisions: Range<Revision>) -> Option<HashedSlice> {
-        let checker = self.checker;
+        let member = self.member;
         let mut cost = 0;
         for attempt in 1..=ATTEMPTS_MAX {
-            if !may_compare(checker) {
+            if !may_compare(member) {
                 return None;
             }
-            let horizon = checker.reads.reader.compact_revision().ok()?;
+            let horizon = member.shared.reads.reader.compact_revision().ok()?;
             let mut slice = RevisionSlice { revisions: revisions.clone(), horizon };
-            let own = match checker.slices.hash(slice.clone(), SLICE_COST).await {
+            let own = match member.shared.slices.hash(slice.clone(), SLICE_COST).await {
                 Ok(own) => own,
                 Err(SliceError::OutOfStep) => continue,
                 Err(SliceError::Unreadable) => return None,
@@ -223,7 +225,7 @@ impl<'c> PeriodComparison<'c> {
             }
             let hash_of = |id: u64| responses.get(&id).and_then(|response| slice.comparable(response));
             let peers: Vec<_> =
-                checker.peers_to_compare().iter().map(|peer| (peer.id, hash_of(peer.id))).collect();
+                member.peers_to_compare().iter().map(|peer| (peer.id, hash_of(peer.id))).collect();
             self.peers = peers.iter().filter_map(|(id, hash)| hash.map(|_| *id)).collect();
             return (!self.peers.is_empty()).then_some(HashedSlice { slice, own, peers, cost });
         }
@@ -232,9 +234,9 @@ impl<'c> PeriodComparison<'c> {
 
     /// Returns the hashes of the peers that take part. One that fails takes no further part in this period.
     async fn fetch_peer_hashes(&mut self, slice: &RevisionSlice) -> BTreeMap<u64, PeerSliceHash> {
-        let mut peers = self.checker.peers_to_compare();
+        let mut peers = self.member.peers_to_compare();
         peers.retain(|peer| self.peers.contains(&peer.id));
-        let responses = client(self.checker, SLICE_TIME).hashes(&peers, slice).await;
+        let responses = client(self.member, SLICE_TIME).hashes(&peers, slice).await;
         let stays = |response: &Result<_, _>| response.as_ref().err().is_none_or(is_out_of_step);
         self.peers = responses.iter().filter(|(_, response)| stays(response)).map(|(id, _)| *id).collect();
         let hashes = responses.into_iter().filter_map(|(id, response)| {

@@ -1,16 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What the daemon can request of a [`Member`] to forward its clients.
-//!
-//! Owns      these calls.
-//! Never     decides which methods are forwarded.
+//! Forwards the calls of a client to a healthy peer. The daemon decides which methods are forwarded.
 
-use super::Member;
-use crate::peer::{
-    forwarding::{
-        caller,
-        watch::{MovableWatch, WatchOwner},
+use crate::{
+    handle::Member,
+    peer::{
+        forwarding::{
+            caller,
+            watch::{MovableWatch, WatchOwner},
+        },
+        transport::forwarding::{ForwardError, ForwardedCall, ForwardedCaller, WINDOW_BYTES_MIN},
     },
-    transport::forwarding::{ForwardError, ForwardedCall, ForwardedCaller, WINDOW_BYTES_MIN},
 };
 use http::Response;
 use http_body_util::BodyExt as _;
@@ -25,29 +24,29 @@ impl Forwarder<'_> {
     /// Returns whether a peer serves the member's clients, or is about to.
     #[inline]
     pub fn is_active(&self) -> bool {
-        !self.0.shared().cluster.routing.is_local()
+        !self.0.shared.cluster.routing.is_local()
     }
 
     pub fn wait_until_active(&self) -> impl Future<Output = ()> + use<> {
-        self.0.shared().cluster.routing.wait_for_upstream()
+        self.0.shared.cluster.routing.wait_for_upstream()
     }
 
     pub fn forwarded_watches(&self) -> usize {
-        self.0.shared().cluster.routing.forwarded_watches()
+        self.0.shared.cluster.routing.forwarded_watches()
     }
 
     /// Returns the caller's user, even if only the peer has applied the login.
     pub async fn user(&self) -> Option<Arc<str>> {
-        Some(self.0.shared().auth.identity(&self.0.client).await.ok()??.user)
+        Some(self.0.shared.auth.identity(&self.0.client).await.ok()??.user)
     }
 
     pub fn caller(&self, address: &str) -> ForwardedCaller {
-        caller::describe(&self.0.shared().auth, &self.0.client.caller, address)
+        caller::describe(&self.0.shared.auth, &self.0.client.caller, address)
     }
 
     /// Returns the revision that this member has applied itself.
     pub fn own_revision(&self) -> i64 {
-        self.0.shared().reads.header().revision
+        self.0.shared.reads.header().revision
     }
 
     /// Returns the peer's gRPC response. A call that `is_repeatable` does not wait for a peer that has been given up, and
@@ -60,8 +59,8 @@ impl Forwarder<'_> {
         call: &ForwardedCall,
         is_repeatable: bool,
     ) -> Result<Response<Body>, ForwardError> {
-        let routing = &self.0.shared().cluster.routing;
-        let request_timeout = self.0.shared().options.request_timeout();
+        let routing = &self.0.shared.cluster.routing;
+        let request_timeout = self.0.shared.options.request_timeout();
         let turn = timeout(request_timeout, routing.call_permits.acquire(self.0.client.id));
         let permit = turn.await.map_err(|_| ForwardError::Busy)?;
         let upstream = routing.upstream_after_search().await.ok_or(ForwardError::NotExecuted)?;
@@ -84,13 +83,13 @@ impl Forwarder<'_> {
 
     /// Returns how much of a forwarded response may wait in this member for its client.
     pub fn window_bytes(&self) -> usize {
-        let upstream = self.0.shared().cluster.routing.upstream();
+        let upstream = self.0.shared.cluster.routing.upstream();
         upstream.map_or(WINDOW_BYTES_MIN, |upstream| upstream.call_window_bytes) as usize
     }
 
     /// Opens a Watch stream. `is_forwarded` will say whether a peer has its watchers.
     pub fn watch(&self, address: Arc<str>, is_forwarded: Arc<AtomicBool>) -> MovableWatch {
-        let owner = WatchOwner { shared: self.0.shared().clone(), client: self.0.client.clone(), address };
+        let owner = WatchOwner { shared: self.0.shared.clone(), client: self.0.client.clone(), address };
         MovableWatch::open(owner, is_forwarded)
     }
 }
