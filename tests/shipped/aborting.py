@@ -3,7 +3,6 @@
 
 Owns      the arguments after the programs: a public key of age, and the file of its secret key.
 Holds     no request of the application fails, and no certificate from an aborted CA works again.
-Never     runs an earlier release: aborting_mixed.py does.
 """
 
 import json

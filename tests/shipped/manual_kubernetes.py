@@ -23,7 +23,7 @@ from support import ROOT, says, sh
 from typist import section
 
 IMAGE, PACKED_CHART, CAIRN, CAIRNCTL, RELEASED_DIR, KUBERNETES, TOOLS, HELM, GUEST, WEED, *CHOSEN = sys.argv[1:]
-COMMIT_0_3_0 = "b8ffe1f3"
+COMMIT_0_4_0 = "d1d229be"
 # The example key of age's specification, which is 32 times the byte 0x42.
 IDENTITY = "AGE-SECRET-KEY-1" + "GFPYYSJZ" * 6 + "GFPQ4EGAEX"
 RECIPIENT = "age1zvkyg2lqzraa2lnjvqej32nkuu0ues2s82hzrye869xeexvn73equnujwj"
@@ -420,16 +420,16 @@ def install_with_own_secrets(chart: str) -> Release:
 
 
 def upgrade() -> None:
-    cluster.import_image(derive_image(IMAGE, "0.3.0", RELEASED_DIR))
-    archive = f"archive --prefix=cairn/ {COMMIT_0_3_0}:tools/dist/helm/cairn"
-    sh(f"git -c safe.directory='*' -C {ROOT} {archive} | gzip >cairn-chart-0.3.0.tar.gz")
-    release = install_with_own_secrets("cairn-chart-0.3.0.tar.gz")
+    cluster.import_image(derive_image(IMAGE, "0.4.0", RELEASED_DIR))
+    archive = f"archive --prefix=cairn/ {COMMIT_0_4_0}:tools/dist/helm/cairn"
+    sh(f"git -c safe.directory='*' -C {ROOT} {archive} | gzip >cairn-chart-0.4.0.tar.gz")
+    release = install_with_own_secrets("cairn-chart-0.4.0.tar.gz")
     members = release.voters()
     with section("upgrading.md#upgrade-the-helm-chart") as steps:
         run(steps.take("helm upgrade"))
         status = verify_status(steps.take("kubectl rollout"))
-    assert "0.4.0" in status and "0.3.0" not in status, status
-    release.check("the upgrade from 0.3.0", 3)
+    assert "0.5.0" in status and "0.4.0" not in status, status
+    release.check("the upgrade from 0.4.0", 3)
     assert release.voters() == members
     scale(release, 1)
     release.remove()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The manual's rolling upgrade and its rollback. The last argument is the daemon of 0.3.0, with cairnctl beside it.
+"""The manual's rolling upgrade and its rollback. The last argument is the daemon of 0.4.0, with cairnctl beside it.
 
 Holds     the old package is today's, with the old version number and the old daemon and cairnctl.
 """
@@ -11,9 +11,9 @@ from reader import MORE, PACKAGE, machines
 from support import sh
 from typist import section
 
-OLD = "cairn_0.3.0-1_amd64.deb"
+OLD = "cairn_0.4.0-1_amd64.deb"
 sh(f"dpkg-deb --raw-extract {PACKAGE} old; cp {Path(MORE[0]).parent}/{{cairn,cairnctl}} old/usr/bin")
-sh(f"sed -i 's/^Version: .*/Version: 0.3.0-1/' old/DEBIAN/control; dpkg-deb -Znone --build old {OLD}")
+sh(f"sed -i 's/^Version: .*/Version: 0.4.0-1/' old/DEBIAN/control; dpkg-deb -Znone --build old {OLD}")
 m1, m2, m3 = cluster = machines(1, 2, 3)
 for shell in cluster:
     sh(f"cp {OLD} {PACKAGE} {shell.path('.')}")
@@ -29,21 +29,19 @@ def all_run(version: str) -> None:
 
 
 with section("upgrading.md#steps") as steps:
-    all_run("0.3.0")
+    all_run("0.4.0")
     m1.run(steps.take("sudo cairnctl snapshot save"))
     installation, check = steps.take("sudo apt install"), steps.take("sudo cairnctl status")
     for shell in cluster:
         shell.run(installation)
         shell.until(check, HEALTHY)
         shell.run(check)
-    all_run("0.4.0")
+    all_run("0.5.0")
 
-with section("upgrading.md#roll-back") as steps, section("upgrading.md#downgrade-from-040") as notes:
+with section("upgrading.md#roll-back") as steps:
     stop, installation = steps.take("sudo systemctl stop"), steps.take("sudo apt install")
-    preparation = [notes.take("sudo engine check"), notes.take("sudo rm")]
     for shell in cluster:
-        for block in stop, *preparation:
-            shell.run(block)
+        shell.run(stop)
         shell.run(installation, answers={r"\[Y/n\]": "y"})
         is_healthy(shell)
-    all_run("0.3.0")
+    all_run("0.4.0")

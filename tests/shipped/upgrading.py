@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """docs/upgrading.md: a cluster of the first `cairn init` is upgraded member by member, and gains all that is new.
 
-Owns      the third argument, which is the directory with the programs of that release.
+Owns      the arguments after the programs: the directory with that release, and the daemon of the last release,
+          through which the upgrade must go.
 Holds     clients keep their files until the operator changes the authority.
 """
 
@@ -15,6 +16,7 @@ from support import get, sh, start, until
 
 NEW = Path(sys.argv[1]), Path(sys.argv[2])
 OLD = Path(sys.argv[3], "cairn"), Path(sys.argv[3], "cairnctl")
+LAST = Path(sys.argv[4]), Path(sys.argv[4]).with_name("cairnctl")
 
 
 def install(programs: tuple[Path, Path]) -> None:
@@ -34,15 +36,19 @@ stolen = "--cacert=stolen/ca.pem --cert=stolen/root.pem --key=stolen/root.key"
 first.ctl(f"member remove {removed.name}")
 
 writer = Writer(members, app)
-install(NEW)
+install(LAST)
 for member in third, first, second:
     sh(f"{third.env} cairnctl setting set max-request-bytes 2MB", 1)
     member.stop()
     # The config file of the package has this line.
     sh(f"echo 'enable-console: true' >>{member.dir}/cairn.yml")
     member.start()
+install(NEW)
+for member in members:
+    member.stop()
+    member.start()
 # A write that a member had when it stopped is in doubt.
-writer.end(failures_max=3)
+writer.end(failures_max=6)
 assert works(app) and works(gone)
 
 until("settings", lambda: "is 3GB now" in first.at("setting set quota-backend-bytes 3GB", None))

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """A cluster and its continuous backups come from an earlier release, and gain the rules of recovery by an upgrade.
 
-Owns      the arguments after the programs: the directory with that release, a public key of age, and the file of its
-          secret key.
+Owns      the arguments after the programs: the directory with that release, the daemon of the last release, a public
+          key of age, and the file of its secret key.
 Holds     the earlier release has written the point that is restored.
 Never     stops two members at once for the upgrade.
 """
@@ -18,7 +18,8 @@ from witness import APP, accepts, reports_other_cluster, served_cluster
 
 NEW = Path(sys.argv[1]), Path(sys.argv[2])
 OLD = Path(sys.argv[3], "cairn"), Path(sys.argv[3], "cairnctl")
-RECIPIENT, IDENTITY = sys.argv[4:]
+LAST = Path(sys.argv[4]), Path(sys.argv[4]).with_name("cairnctl")
+RECIPIENT, IDENTITY = sys.argv[5:]
 SOURCE = f"--from backup --identity-file={IDENTITY}"
 # 0.2.0 cannot back up the CA.
 OLD_FLAGS = "--with-authority" if "--with-authority" in sh(f"{OLD[1]} backup --help") else ""
@@ -30,12 +31,13 @@ def install(programs: tuple[Path, Path]) -> None:
 
 def upgrade(members: list[Machine]) -> None:
     writer = Writer(members)
-    install(NEW)
-    for member in members:
-        member.stop()
-        member.start()
+    for programs in LAST, NEW:
+        install(programs)
+        for member in members:
+            member.stop()
+            member.start()
     # A write that a member had when it stopped is in doubt.
-    writer.end(failures_max=len(members))
+    writer.end(failures_max=2 * len(members))
 
     def recorded_machines() -> set[str]:
         keys = json.loads(members[0].at("certificate list --json"))["keys"]

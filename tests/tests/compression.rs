@@ -9,7 +9,6 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::process::Command;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use cairn_proto::etcdserverpb::{DefragmentRequest, HashKvRequest, HashKvResponse, request_op::Request};
@@ -142,21 +141,20 @@ async fn compressed_member(program: Program) -> Server {
 }
 
 #[tokio::test]
-async fn members_compress_once_all_have_said_that_they_can_and_may_differ_in_it() {
+async fn members_compress_while_another_is_down_and_may_differ_in_it() {
     let plain = Program::cairn().arg("--compress-values=false");
     let mut servers = [Program::cairn(), plain, Program::cairn()].map(Server::idle);
     Server::found_cluster(&mut servers).await;
-    // After its restart the first member has never heard of the third one's build.
+    // After its restart the first member has never heard of the third one.
     servers[2].stop().await;
     servers[0].stop().await;
     servers[0].restart().await;
     let client = servers[0].client().await;
-    write_objects(&client, 0..OBJECTS / 2).await;
+    write_objects(&client, 0..OBJECTS).await;
     checkpoint(&servers[0]).await;
-    assert_eq!(format_of(&servers[0]), 1);
+    assert_eq!(format_of(&servers[0]), 2);
 
     servers[2].restart().await;
-    // Each member begins once the other two have called it.
     let begin = Instant::now();
     while servers.each_ref().map(format_of) != [2, 1, 2] {
         assert!(begin.elapsed() < WAIT_MAX, "the formats are {:?}", servers.each_ref().map(format_of));
@@ -266,73 +264,4 @@ async fn a_lone_member_repairs_a_damaged_dictionary_without_an_alarm() {
     assert_eq!(cairnctl(&server, &["alarm", "list"]).0, "");
     server.stop().await;
     run(&tools::engine(), &["check", text(&server.data_dir())]);
-}
-
-/// Replaces the members of an older release one by one and goes back, while a client writes objects.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "only `cargo xtask full` runs it"]
-async fn a_rolling_upgrade_to_compression_and_the_way_back_keep_equal_hashes() {
-    let Some(release) = tools::fixture("first-init") else {
-        return;
-    };
-    let old = release.join("cairn");
-    let mut servers = [(); 3].map(|()| Server::idle(Program { path: old.clone(), ..Program::cairn() }));
-    Server::found_cluster(&mut servers).await;
-    let clients = servers.each_ref().map(|server| Client::lazy(&server.url()));
-    let acknowledged = AtomicU64::new(0);
-    let is_over = AtomicBool::new(false);
-    let load = async {
-        for client in clients.iter().cycle().take_while(|_| !is_over.load(Ordering::Relaxed)) {
-            let number = acknowledged.load(Ordering::Relaxed);
-            // A write without an answer is repeated at the next member.
-            if client.clone().kv.put(put(format!("/pods/{number:06}"), object(number))).await.is_ok() {
-                acknowledged.fetch_add(1, Ordering::Relaxed);
-            }
-        }
-    };
-    let step = async |servers: &[Server; 3], formats: [u64; 3]| {
-        let goal = acknowledged.load(Ordering::Relaxed) + OBJECTS / 2;
-        wait_until("more writes", || acknowledged.load(Ordering::Relaxed) >= goal).await;
-        for server in servers {
-            checkpoint(server).await;
-        }
-        assert_equal_hashes(servers).await;
-        assert_eq!(servers.each_ref().map(format_of), formats);
-        println!("formats {formats:?}, equal hashes after {goal} writes");
-    };
-    let procedure = async {
-        for (at, formats) in [[1, 1, 1], [1, 1, 1], [2, 2, 2]].into_iter().enumerate() {
-            servers[at].stop().await;
-            servers[at].become_another(&tools::cairn());
-            servers[at].restart().await;
-            step(&servers, formats).await;
-        }
-        servers[0].stop().await;
-        servers[0].become_another(&old);
-        servers[0].begin();
-        assert!(!servers[0].ended().await.success(), "the older build refuses format 2");
-        servers[0].become_another(&tools::cairn());
-        servers[0].restart().await;
-        for (at, formats) in [[1, 2, 2], [1, 1, 2], [1, 1, 1]].into_iter().enumerate() {
-            servers[at].stop().await;
-            rewrite(&servers[at], "1");
-            servers[at].set_env("ETCD_COMPRESS_VALUES", Some("false"));
-            servers[at].restart().await;
-            step(&servers, formats).await;
-        }
-        for at in 0..servers.len() {
-            servers[at].stop().await;
-            servers[at].set_env("ETCD_COMPRESS_VALUES", None);
-            servers[at].become_another(&old);
-            servers[at].restart().await;
-            step(&servers, [1, 1, 1]).await;
-        }
-        is_over.store(true, Ordering::Relaxed);
-    };
-    tokio::join!(load, procedure);
-    let count = acknowledged.into_inner();
-    write_objects(&clients[0], count..count + 1).await;
-    for server in &servers {
-        assert_objects(server, count + 1).await;
-    }
 }

@@ -201,15 +201,6 @@ fn a_ca_rotation_can_be_aborted_in_each_phase_and_its_ca_never_returns() {
 }
 
 #[test]
-#[ignore = "only `cargo xtask full` runs it"]
-fn an_abort_of_a_ca_rotation_waits_for_the_upgrade_of_every_member() {
-    if let Some(last) = runs().then(|| tools::fixture("last-release")).flatten() {
-        let release = last.parent().expect("a program is in a directory");
-        check("aborting_mixed.py", &[&tools::cairn(), &tools::cairnctl(), release]);
-    }
-}
-
-#[test]
 fn an_outdated_source_or_token_starts_no_second_cluster_and_revives_no_key() {
     if runs() {
         check("outdated_sources.py", &[&tools::cairn(), &tools::cairnctl()]);
@@ -257,25 +248,26 @@ fn an_etcd_with_users_moves_into_a_cluster_of_init() {
 #[test]
 #[ignore = "only `cargo xtask full` runs it"]
 fn a_cluster_of_the_first_init_gains_settings_and_revocation_by_an_upgrade() {
-    if let Some(old) = runs().then(|| tools::fixture("first-init")).flatten() {
-        check("upgrading.py", &[&tools::cairn(), &tools::cairnctl(), &old]);
-    }
+    let Some(first) = runs().then(|| tools::fixture("first-init")).flatten() else { return };
+    let Some(last) = tools::fixture("last-release") else { return };
+    check("upgrading.py", &[&tools::cairn(), &tools::cairnctl(), &first, &last]);
 }
 
 #[test]
 #[ignore = "only `cargo xtask full` runs it"]
 fn clusters_and_backups_of_earlier_releases_gain_the_rules_of_recovery() {
     let Some(first) = runs().then(|| tools::fixture("first-init")).flatten() else { return };
+    let Some(second) = tools::fixture("release-0.3") else { return };
     let Some(last) = tools::fixture("last-release") else { return };
     let dir = tempdir().expect("a directory");
     let key = dir.path().join("age.key");
     let recipient = tools::new_age_key(&key);
-    let releases = [&first, last.parent().expect("a program is in a directory")];
+    let releases = [&first, second.parent().expect("a program is in a directory")];
     scale::in_lanes(2, releases.len(), async |number| {
         let programs = [tools::cairn(), tools::cairnctl()];
         check(
             "upgrading_recovery.py",
-            &[&programs[0], &programs[1], releases[number], recipient.as_ref(), &key],
+            &[&programs[0], &programs[1], releases[number], &last, recipient.as_ref(), &key],
         );
     });
 }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A rolling upgrade to the next version, and the downgrade.
+//! Rolling upgrades from the last release and to the next version, and the way back.
 //!
 //! Owns      the replacement of each member's program in turn, while clients write.
 //! Holds     1. every write that was ever acknowledged exists at the end, at its revision;
@@ -18,8 +18,10 @@ use cairn_proto::etcdserverpb::{
     DowngradeRequest, HashKvRequest, PutRequest, RangeRequest, StatusRequest, StatusResponse,
 };
 use cairn_tests::client::Client;
+use cairn_tests::cluster::move_leader;
 use cairn_tests::server::{Program, Server};
 use cairn_tests::tools;
+use tokio::task::JoinHandle;
 
 const MEMBERS: usize = 3;
 const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -175,12 +177,16 @@ async fn a_rolling_upgrade_and_a_downgrade_lose_nothing_and_use_what_is_new_only
     assert!(ended, "the leader says so");
 
     stop.store(true, Ordering::Relaxed);
+    assert_nothing_lost(&servers, writers).await;
+}
+
+async fn assert_nothing_lost(servers: &[Server], writers: Vec<JoinHandle<Written>>) {
     let mut written = Written::new();
     for writer in writers {
         written.append(&mut writer.await.expect("it does not panic"));
     }
     let mut hashes = BTreeSet::new();
-    for server in &servers {
+    for server in servers {
         let mut client = server.client().await;
         let all = RangeRequest { key: "w".into(), range_end: "x".into(), ..RangeRequest::default() };
         let kvs = client.kv.range(all).await.expect("read").into_inner().kvs;
@@ -214,41 +220,67 @@ async fn wait_for_log(server: &Server, line: &str, text: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "only `cargo xtask full` runs it"]
-async fn released_members_meet_no_entry_about_limits_and_open_no_store_that_has_them() {
-    const SET: &str = "limit set prefix /a/ --keys 1";
-    let Some(released) = tools::fixture("before-limits") else { return };
-    let mut servers = [Server::idle(Program::cairn()), Server::idle(Program::cairn())];
-    servers[1].become_another(&released);
+async fn the_last_release_upgrades_and_rolls_back_with_a_limit_and_either_build_as_leader() {
+    let Some(released) = tools::fixture("last-release") else { return };
+    let mut servers =
+        [(); MEMBERS].map(|()| Server::idle(Program { path: released.clone(), ..Program::cairn() }));
     Server::found_cluster(&mut servers).await;
-    wait_for_log(&servers[0], SET, "its version has no limits").await;
-    replace(&mut servers[1], &tools::cairn()).await;
-    wait_for_log(&servers[0], SET, "0 of 1 keys").await;
-    wait_for_log(&servers[1], "put /a/kept v", "OK").await;
-    wait_for_log(&servers[1], "put /a/refused v", "would exceed").await;
+    wait_for_log(&servers[0], "limit set prefix /a/ --keys 1", "0 of 1 keys").await;
+    wait_for_log(&servers[0], "put /a/kept v", "OK").await;
+    let urls: Vec<String> = servers.iter().map(Server::url).collect();
+    let stop = Arc::new(AtomicBool::new(false));
+    let count = Arc::new(AtomicU64::new(0));
+    let writers =
+        (0..2).map(|writer| tokio::spawn(write(writer, urls.clone(), stop.clone(), count.clone()))).collect();
 
-    servers[1].stop().await;
-    servers[1].become_another(&released);
-    servers[1].begin();
-    assert!(!servers[1].ended().await.success() && servers[1].log().contains("this store has limits"));
-    servers[1].become_another(&tools::cairn());
-    servers[1].restart().await;
+    let mut keys_max = 1_000_000;
+    for build in [tools::cairn(), released] {
+        for replaced in 0..MEMBERS {
+            replace(&mut servers[replaced], &build).await;
+            // The first member is replaced first and the last one last, so they differ whenever the cluster is mixed.
+            for leader in [0, MEMBERS - 1] {
+                move_leader(&servers, leader).await;
+                keys_max += 1;
+                wait_for_log(&servers[leader], &format!("limit set prefix w --keys {keys_max}"), " keys")
+                    .await;
+                more(&count, 50).await;
+                // A member answers a write only once it has applied it, so each one gets the leader's entries.
+                for server in &servers {
+                    wait_for_log(server, "put /a/refused v", "would exceed").await;
+                }
+            }
+        }
+    }
+    stop.store(true, Ordering::Relaxed);
+    assert_nothing_lost(&servers, writers).await;
+}
 
-    // A released learner gets nothing while there is a limit, and a snapshot afterwards.
-    let mut late = Server::idle(Program { path: released.clone(), ..Program::cairn() });
-    let add = format!("member add m2 --learner --peer-urls={}", late.peer_url());
-    wait_for_log(&servers[0], &add, "added").await;
-    let [m0, m1, m2] = [&servers[0], &servers[1], &late].map(Server::peer_url);
-    let cluster = format!("--initial-cluster=m0={m0},m1={m1},m2={m2}");
-    late.give(["--name=m2".to_owned(), "--initial-cluster-state=existing".to_owned(), cluster]);
-    late.begin();
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "only `cargo xtask full` runs it"]
+async fn a_member_that_skips_the_last_release_is_refused_and_can_go_back() {
+    let Some(old) = tools::fixture("release-0.3") else { return };
+    let mut servers = [(); MEMBERS].map(|()| Server::idle(Program { path: old.clone(), ..Program::cairn() }));
+    Server::found_cluster(&mut servers).await;
+    let urls: Vec<String> = servers.iter().map(Server::url).collect();
+    let stop = Arc::new(AtomicBool::new(false));
+    let count = Arc::new(AtomicU64::new(0));
+    let writers = vec![tokio::spawn(write(0, urls, stop.clone(), count.clone()))];
+    more(&count, 50).await;
+
+    servers[0].stop().await;
+    servers[0].become_another(&tools::cairn());
+    servers[0].begin();
     let begin = Instant::now();
-    while !servers.iter().any(|server| server.log().contains("so it gets no entries")) {
-        assert!(begin.elapsed() < WAIT_MAX, "the leader never warns\n{}", late.log());
+    while !servers.iter().all(|server| has_logged_since(server, 0, "upgrade through 0.4.0")) {
+        assert!(begin.elapsed() < WAIT_MAX, "a member never says why\n{}", servers[0].log());
         tokio::time::sleep(POLL).await;
     }
-    wait_for_log(&servers[0], "limit remove prefix /a/", "removed").await;
-    wait_for_log(&late, "get /a/ --prefix --consistency=s --count-only -w fields", "\"Count\" : 1").await;
+    for server in &servers[1..] {
+        wait_for_log(server, "put quorum kept", "OK").await;
+    }
 
-    replace(&mut servers[1], &released).await;
-    wait_for_log(&servers[1], "put /a/later v", "OK").await;
+    replace(&mut servers[0], &old).await;
+    more(&count, 50).await;
+    stop.store(true, Ordering::Relaxed);
+    assert_nothing_lost(&servers, writers).await;
 }

@@ -91,13 +91,9 @@ impl PkiKeeper {
 
     async fn pass(&self) -> Result<PassEnd, PkiError> {
         let member = &self.pki.member;
-        // The hosts of a member's own flags count in a cluster of any version.
         self.follow_hosts().await?;
-        if member.registry().authority.is_none() && !member.may_change_registry() {
-            return Ok(PassEnd::Waiting);
-        }
         member.catch_up().await?;
-        let Some(authority) = self.pki.authority_record().await? else { return Ok(PassEnd::Waiting) };
+        let authority = self.pki.authority_record().await?;
         self.follow_authority(&authority).await?;
         self.insight.note_authority(&authority.id);
         // The others hand the next authority only to a key that is recorded.

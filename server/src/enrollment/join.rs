@@ -239,19 +239,19 @@ async fn admit(pki: &MemberPki, request: JoinRequest) -> Result<Result<JoinGrant
     }
     let held = pki.with_files(PkiDir::authorities).await?;
     // The token pins an authority that the cluster has dropped. This member is about to withdraw it.
-    if authority.as_ref().is_some_and(|authority| authority.dropped.contains(&held[0].id)) {
+    if authority.dropped.contains(&held[0].id) {
         return Ok(Err(JoinRefusal::Unknown));
     }
     if let Some(machine) = &machine {
         let mut known = Vec::from_iter(held.into_iter().map(|authority| authority.id));
-        known.extend(authority.iter().flat_map(|authority| authority.dropped.clone()));
+        known.extend(authority.dropped.clone());
         if let Err(refusal) = check_machine(machine, &known, certificate_ttl_s) {
             return Ok(Err(refusal));
         }
         if machine.key_ids.iter().any(is_revoked) {
             return Ok(Err(JoinRefusal::KeysRevoked));
         }
-    } else if authority.is_some() {
+    } else {
         warn!("a machine with an older version of Cairn cannot join this cluster: upgrade it");
         return Ok(Err(JoinRefusal::Unavailable));
     }
@@ -261,7 +261,7 @@ async fn admit(pki: &MemberPki, request: JoinRequest) -> Result<Result<JoinGrant
     if let Err(refusal) = redeemed {
         return Ok(Err(refusal));
     }
-    if let Some((machine, authority)) = machine.zip(authority) {
+    if let Some(machine) = machine {
         record_machine(pki, machine, &authority).await?;
     }
     let authority = pki.with_files(PkiDir::authority_pem).await?;

@@ -6,9 +6,7 @@
 //! Never     runs by itself: requests and `daemon::keeper` call it.
 
 use super::ca_chain;
-use cairn_core::registry::{
-    AuthorityRecord, KeyRecord, KeysChange, MEMBER_TOO_OLD, NextAuthority, RegistryChange,
-};
+use cairn_core::registry::{AuthorityRecord, KeyRecord, KeysChange, NextAuthority, RegistryChange};
 use cairn_host::{
     run_blocking,
     security::{
@@ -75,9 +73,8 @@ impl MemberPki {
     }
 
     /// Returns the cluster's record of its CA, and creates it first if it is missing. The member must have caught up.
-    /// Returns `None` while some member is too old for that.
     #[allow(clippy::disallowed_methods, reason = "it runs on a blocking thread")]
-    pub(crate) async fn authority_record(&self) -> Result<Option<AuthorityRecord>, PkiError> {
+    pub(crate) async fn authority_record(&self) -> Result<AuthorityRecord, PkiError> {
         let mut held = self.with_files(PkiDir::authorities).await?;
         let is_held =
             |record: &AuthorityRecord, held: &[Authority]| held.iter().any(|own| own.id == record.id);
@@ -99,17 +96,14 @@ impl MemberPki {
                 admits_unrecorded: !is_new && recorded.is_none(),
                 ..Default::default()
             };
-            match self.member.change_registry(RegistryChange::AdoptAuthority(record)).await {
-                Err(MEMBER_TOO_OLD) => return Ok(None),
-                adopted => adopted?,
-            }
+            self.member.change_registry(RegistryChange::AdoptAuthority(record)).await?;
             held.truncate(1);
         }
         if is_new {
             self.with_files(|dir| dir.remove(NEW_MARK_FILE)).await?;
         }
         match self.member.registry().authority.clone() {
-            Some(record) if is_held(&record, &held) => Ok(Some(record)),
+            Some(record) if is_held(&record, &held) => Ok(record),
             _ => Err(PkiError::OtherAuthority),
         }
     }
@@ -151,19 +145,17 @@ impl MemberPki {
         ttl: Duration,
     ) -> Result<String, PkiError> {
         let authority = self.authority_record().await?;
-        let signer = self.signer(authority.as_ref()).await?;
+        let signer = self.signer(Some(&authority)).await?;
         let mut params = params::leaf(user, vec![ClientAuth], &[])?;
         params::valid_until(&mut params, ttl.min(TTL_MAX));
-        if authority.is_some() {
-            let not_after_s = params.not_after.unix_timestamp();
-            let record = KeyRecord {
-                name: user.to_owned(),
-                authority: signer.id.clone(),
-                not_after_s,
-                ..Default::default()
-            };
-            self.record_keys([(key_id(&key.subject_public_key_info()), record)]).await?;
-        }
+        let not_after_s = params.not_after.unix_timestamp();
+        let record = KeyRecord {
+            name: user.to_owned(),
+            authority: signer.id.clone(),
+            not_after_s,
+            ..Default::default()
+        };
+        self.record_keys([(key_id(&key.subject_public_key_info()), record)]).await?;
         Ok(signer.sign(&params, key)?)
     }
 

@@ -107,19 +107,16 @@ fn all_members_admit_exactly_the_keys_that_a_prefix_may_have_also_after_a_kill()
 }
 
 #[test]
-fn the_first_limit_waits_for_every_member_and_a_new_member_gets_the_limits() {
+fn the_first_limit_waits_for_no_member_and_a_new_member_gets_the_limits() {
     run(async {
         let mut members = Members::start(1, &[]);
         let (first, second) = (members.urls(0), MemberUrls::new("second"));
         let channel = first.channel().await;
         let set = || call(channel.clone(), "", &CHANGE_LIMIT, limit(Subject::prefix("a/"), 1, 0));
         let id = membership::add(&first, &second, true).await.member.expect("the new one").id;
-        let refused = set().await.expect_err("the learner has not said what it knows");
-        assert_eq!(refused.code(), Code::FailedPrecondition);
-        assert!(refused.message().contains(&format!("member {id:x}")), "{refused:?}");
+        set().await.expect("a learner that is down holds nothing up");
 
         membership::remove(&first, id).await;
-        set().await.expect("set");
         first.kv().await.put(put("a/1", 1)).await.expect("it has room");
         let third = MemberUrls::new("third");
         membership::add(&first, &third, true).await;

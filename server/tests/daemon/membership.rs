@@ -351,6 +351,9 @@ pub(crate) async fn http_request_with(
     (head.status.as_u16(), String::from_utf8_lossy(&body).into_owned())
 }
 
+/// A handshake without this header comes from a release before 0.4.0.
+pub(crate) const SINCE_0_4: &str = "x-cairn-knows-backup-targets";
+
 /// The first message between two members: it names the sender and the receiver.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Hello {
@@ -382,7 +385,14 @@ fn a_peer_refuses_who_was_removed_and_who_means_another() {
             let message = prost::Message::encode_to_vec(&hello);
             let sum = crc32fast::hash(&message);
             let head = [&[0][..], &(message.len() as u32).to_be_bytes(), &sum.to_be_bytes()].concat();
-            http_request_with(&url, "POST", "/cairn.peer.v1.Peers/Talk", &[head, message].concat(), &[]).await
+            http_request_with(
+                &url,
+                "POST",
+                "/cairn.peer.v1.Peers/Talk",
+                &[head, message].concat(),
+                &[(SINCE_0_4, "true")],
+            )
+            .await
         };
         let hello = Hello { cluster_id, from: gone, to: own, protocol_min: 1, protocol_max: 1 };
         assert_eq!(greet(hello.clone()).await.0, 200, "it is one of them");
@@ -423,7 +433,6 @@ fn the_peer_port_answers_as_etcds_does() {
             let told = http_request(&url, method, path, "{}").await;
             assert_eq!(told, (403, "it does not say which member it is\n".to_owned()), "{method} {path}");
         }
-        // A member that was added but never started may be an old build, which does not report its version.
         let late = add(&members.urls(0), &MemberUrls::new("late"), true).await;
         let (late, cluster) =
             (late.member.expect("the new one").id, late.header.expect("a header").cluster_id);
@@ -440,6 +449,12 @@ fn the_peer_port_answers_as_etcds_does() {
             let told = http_request_with(&url, "GET", "/members/hashkv", b"{}", &headers).await;
             assert_eq!(told.0, status, "{headers:?}: {told:?}");
         }
+        let stranger = http_request(&url, "GET", "/members/hashkv", "{}").await;
+        assert_eq!(stranger.0, 403, "a member that has never called does not open the port");
+        let names = [("x-server-from", &late[..]), ("x-raft-to", &own)];
+        let as_member = async |method: &str, path: &str, body: &str| {
+            http_request_with(&url, method, path, body.as_bytes(), &names).await
+        };
         let version = "{\"etcdserver\":\"3.7.1\",\"etcdcluster\":\"3.7.0\",\"storage\":\"3.7.0\"}";
         let voter = format!("/members/promote/{id}");
         for (method, path, body, expected) in [
@@ -469,25 +484,25 @@ fn the_peer_port_answers_as_etcds_does() {
             ("POST", "/raft/snapshot", "", (404, "404 page not found\n")),
             ("GET", "/raft/stream/msgapp/1", "", (404, "404 page not found\n")),
         ] {
-            let (status, text) = http_request(&url, method, path, body).await;
+            let (status, text) = as_member(method, path, body).await;
             assert_eq!((status, &text[..]), expected, "{method} {path} {body:?}");
         }
-        let (status, hash) = http_request(&url, "GET", "/members/hashkv", "{\"revision\":0}").await;
+        let (status, hash) = as_member("GET", "/members/hashkv", "{\"revision\":0}").await;
         let hash: serde_json::Value = serde_json::from_str(&hash).expect("JSON");
         assert_eq!(
             (status, &hash["header"]["revision"], &hash["hash_revision"]),
             (200, &1.into(), &1.into())
         );
         assert!(hash["hash"].is_u64() && hash["compact_revision"].is_i64(), "{hash}");
-        let other = [("x-etcd-cluster-id", "77")];
+        let other = [("x-etcd-cluster-id", "77"), names[0], names[1]];
         let other = http_request_with(&url, "GET", "/members/hashkv", b"{\"revision\":0}", &other).await;
-        assert_eq!(other, (412, "cluster ID mismatch\n".to_owned()));
+        assert_eq!(other, (412, format!("cluster ID mismatch: this is {cluster}, not 77\n")));
         let mut kv = members.urls(0).kv().await;
         for _ in 0..3 {
             kv.put(put("k", "v")).await.expect("put");
         }
         kv.compact(pb::CompactionRequest { revision: 3, physical: true }).await.expect("compacted");
-        let gone = http_request(&url, "GET", "/members/hashkv", "{\"revision\":2}").await;
+        let gone = as_member("GET", "/members/hashkv", "{\"revision\":2}").await;
         assert_eq!(gone, (400, "mvcc: required revision has been compacted\n".to_owned()));
     });
 }

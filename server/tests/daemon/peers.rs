@@ -7,13 +7,13 @@
 use crate::{
     http::get,
     members::{MemberUrls, Members, run},
-    membership::{add, http_request, http_request_with, remove},
+    membership::{SINCE_0_4, add, http_request, http_request_with, remove},
     support::{WAIT_MAX, until},
 };
 use bytes::Bytes;
 use cairn_core::replica::message::{MessageKind, PeerEntry, PeerMessage};
 use cairn_member::peer::transport::wire::{
-    Hello, MESSAGES_MAX, MessageBatch, RAFT_STREAM, SNAPSHOT, body, frame, raw_frame,
+    FrameReader, Hello, MESSAGES_MAX, MessageBatch, RAFT_STREAM, SNAPSHOT, body, frame, raw_frame,
 };
 use cairn_proto::etcdserverpb as pb;
 use cairn_tests::request::put;
@@ -43,6 +43,10 @@ struct Call {
 
 impl Call {
     async fn open(url: &str, path: &str, frames: Vec<Bytes>) -> Call {
+        Call::open_with(url, path, frames, SINCE_0_4).await
+    }
+
+    async fn open_with(url: &str, path: &str, frames: Vec<Bytes>, feature: &str) -> Call {
         let address = url.strip_prefix("http://").expect("a URL");
         let stream = TcpStream::connect(address).await.expect("it listens");
         let opened = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
@@ -52,8 +56,9 @@ impl Call {
         for frame in frames {
             sender.send(frame).await.expect("there is room");
         }
-        let request =
-            http::Request::post(format!("{url}{path}")).body(body::<Infallible>(sent).boxed_unsync());
+        let request = http::Request::post(format!("{url}{path}"))
+            .header(feature, "true")
+            .body(body::<Infallible>(sent).boxed_unsync());
         let response = line.send_request(request.expect("a request")).await.expect("answered");
         let status = response.status().as_u16();
         Call { status, response: response.into_body(), frames: sender, _line: Box::new(line) }
@@ -146,10 +151,7 @@ fn who_is_no_member_is_refused_before_a_message_is_read() {
         assert_eq!(counted(&urls, "cairn_peer_callers_refused_total").await, refused);
         members.member(target).wait_for("refused a caller at the port for peers");
 
-        // Other paths are only for members too, once every member has shown that it names itself. They limit what
-        // they read.
-        until(|| async { (http_request(&urls.peer, "POST", "/leases", "").await.0 == 403).then_some(()) })
-            .await;
+        // Other paths are only for members too. They limit what they read.
         let much = "x".repeat(70 << 10);
         for (method, path, status) in [("POST", "/leases", 413), ("GET", "/members/hashkv", 400)] {
             assert_eq!(http_request(&urls.peer, method, path, &much).await.0, 403);
@@ -252,6 +254,81 @@ fn what_no_member_sends_ends_its_connection_and_nothing_else() {
     });
 }
 
+const UPGRADE_ADVICE: &str = "upgrade through 0.4.0";
+
+fn gives_upgrade_advice(line: &serde_json::Value) -> bool {
+    line["error"].as_str().is_some_and(|error| error.contains(UPGRADE_ADVICE))
+}
+
+#[test]
+fn a_caller_before_0_4_is_told_to_upgrade_and_is_not_heard() {
+    run(async {
+        let mut members = Members::start(1, &[]);
+        let urls = members.urls(0);
+        let old = add(&urls, &MemberUrls::new("old"), true).await.member.expect("the new one").id;
+        let hello = hello(&urls, old).await;
+        let term = status(&urls).await.raft_term;
+        let beat = PeerMessage {
+            kind: MessageKind::Heartbeat as i32,
+            from: old,
+            to: hello.to,
+            term: term + 1,
+            ..Default::default()
+        };
+        let frames = vec![frame(&hello), frame(&MessageBatch { messages: vec![beat] })];
+        for path in [RAFT_STREAM, SNAPSHOT, "/cairn.peer.v1.Peers/Resend"] {
+            // This is the newest header of 0.3.0.
+            let call = Call::open_with(&urls.peer, path, frames.clone(), "x-cairn-knows-compression").await;
+            assert_eq!(call.status, 412, "{path}");
+            assert!(call.end().await.contains(UPGRADE_ADVICE), "{path}");
+        }
+        block_in_place(|| members.member(0).wait_for_line("the refusal", gives_upgrade_advice));
+        assert_eq!(status(&urls).await.raft_term, term);
+        assert_eq!(Call::open(&urls.peer, RAFT_STREAM, vec![frame(&hello)]).await.status, 200);
+    });
+}
+
+#[test]
+fn a_peer_that_answers_like_0_3_gets_no_message() {
+    run(async {
+        let mut members = Members::start(1, &[]);
+        let old = MemberUrls::new("old");
+        let listener = TcpListener::bind(old.peer.replace("http://", "")).await.expect("the port is ours");
+        let added = add(&members.urls(0), &old, true).await;
+        let cluster_id = added.header.expect("a header").cluster_id;
+        // The first three fields of a hello have the tags of a welcome's cluster, member and protocol.
+        let welcome = frame(&Hello {
+            cluster_id,
+            from: added.member.expect("the new one").id,
+            to: 1,
+            ..Hello::default()
+        });
+
+        let (calls, mut called) = mpsc::unbounded_channel();
+        let respond = service_fn(move |request: http::Request<Incoming>| {
+            let (frames, response) = mpsc::channel(1);
+            frames.try_send(welcome.clone()).expect("there is room");
+            calls.send((request.into_body(), frames)).expect("the test listens");
+            std::future::ready(Ok::<_, Infallible>(http::Response::new(body::<Infallible>(response))))
+        });
+        let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+        tokio::spawn(async move {
+            while let Ok((socket, _)) = listener.accept().await {
+                tokio::spawn(server.serve_connection(TokioIo::new(socket), respond.clone()));
+            }
+        });
+        // The member dials twice at first: once for heartbeats, and once for entries.
+        for _ in 0..2 {
+            let (request, _response) = called.recv().await.expect("a handshake");
+            let mut frames = FrameReader::new(request, 1 << 20);
+            frames.expect::<Hello>().await.expect("a hello");
+            let next = timeout(WAIT_MAX, frames.next()).await.expect("the member hangs up");
+            assert!(!matches!(next, Ok(Some(_))), "{next:?}");
+        }
+        block_in_place(|| members.member(0).wait_for_line("the refusal", gives_upgrade_advice));
+    });
+}
+
 /// Asks for an upgrade in the name of a member. Returns the status, and the connection after the head of the response.
 async fn request_upgrade(url: &str, hello: &Hello) -> (u16, BufReader<TcpStream>) {
     let mut stream =
@@ -259,7 +336,7 @@ async fn request_upgrade(url: &str, hello: &Hello) -> (u16, BufReader<TcpStream>
     let body = frame(hello);
     let fields =
         format!("host: m\r\nconnection: upgrade\r\nupgrade: cairn-frames\r\ncontent-length: {}", body.len());
-    let head = format!("POST {RAFT_STREAM} HTTP/1.1\r\n{fields}\r\n\r\n");
+    let head = format!("POST {RAFT_STREAM} HTTP/1.1\r\n{SINCE_0_4}: true\r\n{fields}\r\n\r\n");
     stream.write_all(&[head.as_bytes(), &body].concat()).await.expect("it reads");
     let mut stream = BufReader::new(stream);
     let mut head = String::new();

@@ -106,7 +106,7 @@ async fn guesses_wait_before_they_are_compared() {
     assert_eq!(early, [0, 0], "guesses were compared before their turn");
 }
 
-/// In CI: `requests_without_names_end_when_every_other_member_has_said_that_it_sends_them`.
+/// In CI: `the_peer_port_answers_as_etcds_does`.
 #[tokio::test]
 #[ignore = "only `cargo xtask full` runs it"]
 async fn the_peer_port_gives_a_stranger_no_hash() {

@@ -16,7 +16,7 @@ use super::{Fault, Field, faults};
 
 /// Returns the programs of a cluster whose first `released_count` members run the release. `None` after counting a skip.
 pub(super) fn programs(size: usize, released_count: usize) -> Option<Vec<Program>> {
-    let released = Program { path: tools::fixture("release-0.4")?, ..Program::cairn() };
+    let released = Program { path: tools::fixture("last-release")?, ..Program::cairn() };
     let program = |number| if number < released_count { released.clone() } else { Program::cairn() };
     Some((0..size).map(program).collect())
 }

@@ -2,7 +2,7 @@
 //! The entries of the Raft log that change limits.
 //!
 //! Owns      their bytes: an `InternalRaftRequest` with one field that only Cairn has.
-//! Holds     1. the first bytes show whether an entry is one of them, so a leader can keep them from older members;
+//! Holds     1. the first bytes show whether an entry is one of them;
 //!           2. an older build that meets one all the same stops. It never skips it, because it would then apply
 //!              writes that the others refuse.
 //! Never     decides when one may be proposed.

@@ -211,19 +211,6 @@ impl LimitList {
     }
 }
 
-/// Returns the refusal of a first limit, because a member has not said that it knows limits.
-pub fn unsupported_by(member_id: u64) -> RpcError {
-    const STEP: &str = "start it with this version of Cairn, or remove it";
-    let text = format!("cairn: member {member_id:x} is down, or its version has no limits: {STEP}");
-    let general =
-        "cairn: a member is down, or its version has no limits: start all with this version of Cairn";
-    RpcError {
-        symbol: "LimitUnsupported",
-        code: FAILED_PRECONDITION,
-        text: texts::keep(text).unwrap_or(general),
-    }
-}
-
 /// Returns the refusal of a write that would grow a prefix beyond its limit.
 pub(crate) fn prefix_full(prefix: &[u8], is_of_keys: bool) -> RpcError {
     let prefix = prefix.escape_ascii();

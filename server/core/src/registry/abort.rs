@@ -8,14 +8,13 @@
 //! Holds     1. no member shows a certificate that another member no longer trusts;
 //!           2. an abort only takes trust away: it changes no key, and brings no dropped CA back;
 //!           3. a CA whose abort has begun never signs again.
-//! Never     knows the version of a member. 0.3.0 skips these entries, so their proposer must check that.
 
 use super::{
-    AuthorityRecord, MemberProgress, NO_AUTHORITY, Registry, RegistryChange, authority::DROPPED_MAX,
-    registry_error,
+    AuthorityRecord, MemberProgress, NO_AUTHORITY, Registry, authority::DROPPED_MAX, registry_error,
 };
 use crate::RpcError;
 
+/// Only members of 0.4.0 return this, and `cairnctl` adds the names of the members that they mean.
 pub const ABORT_UNSUPPORTED: RpcError = registry_error(
     "AbortUnsupported",
     "cairn: a member is too old to abort a CA rotation, or is down and its version is unknown: start all members with \
@@ -34,14 +33,6 @@ pub const NOTHING_TO_ABORT: RpcError = registry_error(
     "cairn: no such CA rotation is under way, and a finished one cannot be undone: give each client that is locked out \
      new files with `cairnctl user add NAME --with-certificate`",
 );
-
-/// Returns whether 0.3.0 would skip this change.
-pub fn is_part_of_abort(change: &RegistryChange) -> bool {
-    matches!(
-        change,
-        RegistryChange::BeginAbort(_) | RegistryChange::Returned(_) | RegistryChange::FinishAbort(_)
-    )
-}
 
 impl AuthorityRecord {
     fn drop_next(&mut self) {

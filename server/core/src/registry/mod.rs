@@ -12,7 +12,7 @@ mod entry;
 mod keys;
 pub(crate) mod succession;
 
-pub use abort::{ABORT_UNDER_WAY, ABORT_UNSUPPORTED, NOTHING_TO_ABORT, is_part_of_abort};
+pub use abort::{ABORT_UNDER_WAY, ABORT_UNSUPPORTED, NOTHING_TO_ABORT};
 pub use authority::{AuthorityRecord, NextAuthority, authority_id};
 pub use entry::{KeysChange, MemberProgress, RegistryChange, SettingsChange};
 pub use keys::{KeyRecord, Revocation};
@@ -35,10 +35,6 @@ const fn registry_error(symbol: &'static str, text: &'static str) -> RpcError {
     RpcError { symbol, code: FAILED_PRECONDITION, text }
 }
 
-pub const MEMBER_TOO_OLD: RpcError = registry_error(
-    "RegistryUnsupported",
-    "cairn: a member is down or too old to record settings and certificates: start all with this version of Cairn",
-);
 pub const NO_AUTHORITY: RpcError = registry_error(
     "NoAuthority",
     "cairn: this cluster records no authority: `cairn init` must have made it, and all members must run this version",

@@ -100,7 +100,7 @@ impl<W, R> Replica<W, R> {
     }
 
     /// Tells each follower which entry it should have. Raft's own field stops at what the follower has acknowledged.
-    /// The field `index` of a heartbeat is free, and 0.3.0 ignores it.
+    /// The field `index` of a heartbeat is free.
     fn add_expected_index(&mut self) {
         let raft = &mut self.node.raft;
         let committed = raft.raft_log.committed;

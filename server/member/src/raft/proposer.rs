@@ -29,7 +29,7 @@ use cairn_core::{
     command::CommandKind,
     convert,
     ids::RequestIds,
-    registry::{ABORT_UNSUPPORTED, MEMBER_TOO_OLD, RegistryChange, is_part_of_abort},
+    registry::RegistryChange,
     replica::{Health, Input, Proposal, conf::ConfChange, log::EntryKind},
     state::{ApplyResult, ProposalContext},
 };
@@ -112,18 +112,12 @@ impl Proposer {
         self.propose_encoded(client, None, None, (id, data)).await
     }
 
-    /// Proposes a change of the registry, unless a member would skip it.
+    /// Proposes a change of the registry.
     pub(crate) async fn change_registry(
         &self,
         client: ClientId,
         change: RegistryChange,
     ) -> Result<(), RpcError> {
-        if !self.cluster.may_change_registry() {
-            return Err(MEMBER_TOO_OLD);
-        }
-        if is_part_of_abort(&change) && !self.cluster.may_abort_rotation() {
-            return Err(ABORT_UNSUPPORTED);
-        }
         self.linearizer.check_can_respond().await?;
         let id = self.ids.draw();
         self.propose_bytes(client, id, change.into_entry(id)).await.map(drop)

@@ -3,9 +3,7 @@
 //!
 //! Owns      the holds that keep the next changes of each backup, what a backup has last said about itself, and the
 //!           entries that give the history an id and name the targets.
-//! Holds     1. a backup that has gone keeps nothing for longer than [`HOLD_TIME`];
-//!           2. no entry is proposed before every member has said that it knows such entries.
-//! Never     reads a change.
+//! Holds     a backup that has gone keeps nothing for longer than [`HOLD_TIME`].
 
 use crate::{raft::proposer::Proposer, state::ClusterState, types::printable};
 use cairn_core::{
@@ -35,12 +33,6 @@ const TARGET_BYTES_MAX: usize = 1 << 10;
 const PROPOSAL_PAUSE: Duration = Duration::from_secs(10);
 /// The wall clock and the monotonic clock are not read at the same moment, so a smaller difference is no step.
 const CLOCK_STEP_MS_MIN: i64 = 1000;
-
-const MEMBER_TOO_OLD: RpcError = RpcError {
-    symbol: "HistoryUnsupported",
-    text: "cairn: a member is down, or its version remembers no backup: start all with this version of Cairn",
-    code: tonic::Code::FailedPrecondition as u32,
-};
 
 pub(crate) struct BackupTracker {
     /// Distinguishes the cursors of this process from those of others.
@@ -116,7 +108,7 @@ impl BackupTracker {
         History::lock(&self.history).record
     }
 
-    /// Returns the last report for each target that no operator has ended since. 0.3.0 names no target.
+    /// Returns the last report for each target that no operator has ended since. `cairnctl` 0.3.0 names no target.
     fn reports(&self) -> Vec<BackupFacts> {
         let record = self.history_record();
         let mut reports = self.reports.lock();
@@ -199,7 +191,7 @@ impl BackupTracker {
         }
         let target = printable(target);
         let is_complete = entries.is_empty() && !self.should_add_target(&target);
-        if is_complete || !self.all_members_know_entries() {
+        if is_complete {
             return;
         }
         let may_propose = self.begin_proposal();
@@ -223,22 +215,14 @@ impl BackupTracker {
     }
 
     fn should_add_target(&self, target: &str) -> bool {
-        let is_missing = {
-            let history = History::lock(&self.history);
-            let known = history.backup_targets();
-            known.len() < BACKUP_TARGETS_MAX && known.iter().all(|name| name != target)
-        };
-        let knows = |id: u64| id == self.cluster.member_id.0 || self.cluster.peers.features.knows_targets(id);
-        is_missing
-            && (1..=TARGET_BYTES_MAX).contains(&target.len())
-            && self.cluster.view().members.iter().all(|member| knows(member.id))
+        let history = History::lock(&self.history);
+        let known = history.backup_targets();
+        let is_missing = known.len() < BACKUP_TARGETS_MAX && known.iter().all(|name| name != target);
+        is_missing && (1..=TARGET_BYTES_MAX).contains(&target.len())
     }
 
     /// Ends the warnings about a backup that has stopped, on all members.
     pub(crate) async fn forget(&self) -> Result<(), RpcError> {
-        if !self.all_members_know_entries() {
-            return Err(MEMBER_TOO_OLD);
-        }
         self.propose(HistoryEntry::ForgetBackup).await?;
         info!("the cluster has forgotten its continuous backup");
         Ok(())
@@ -252,11 +236,6 @@ impl BackupTracker {
         }
         *proposed_at = Some(Instant::now());
         true
-    }
-
-    fn all_members_know_entries(&self) -> bool {
-        let knows = |id: u64| id == self.cluster.member_id.0 || self.cluster.peers.knows_history(id);
-        self.cluster.view().members.iter().all(|member| knows(member.id))
     }
 
     async fn propose(&self, entry: HistoryEntry) -> Result<(), RpcError> {

@@ -2,8 +2,7 @@
 //! `cairnpb.Limits`: sets, removes and lists the limits of users and prefixes.
 //!
 //! Owns      the path of a change through the member, and the entries that drive the first count of a prefix.
-//! Holds     1. the first limit is proposed only if every member is connected, and has said that it knows limits;
-//!           2. a change that cannot succeed puts nothing into the Raft log.
+//! Holds     a change that cannot succeed puts nothing into the Raft log.
 //! Never     checks a write against the limits: the state does, when it applies it.
 
 use crate::handle::Member;
@@ -11,7 +10,7 @@ use cairn_core::{
     RpcError,
     admission::ClientId,
     auth::Identity,
-    limits::{ChangeRequest, LimitList, LimitStatus, Subject, entry::LimitEntry, unsupported_by},
+    limits::{ChangeRequest, LimitList, LimitStatus, Subject, entry::LimitEntry},
 };
 use cairn_proto::errors;
 use tracing::{info, warn};
@@ -25,7 +24,7 @@ impl Member {
         let before = self.limit_of(&request.subject);
         request.applied_to(before.as_ref().map(|status| &status.limit))?;
         if self.shared.limits.is_empty() {
-            self.check_first_limit(&subject)?;
+            self.check_subject(&subject)?;
         }
         let by = self.shared.auth.identity(&self.client).await?;
         self.propose_limit_entry(self.client.id, LimitEntry::Change(request), by.as_ref()).await?;
@@ -62,21 +61,14 @@ impl Member {
         self.limit_statuses().into_iter().find(|status| status.limit.subject == *subject)
     }
 
-    /// Checks that every member can apply a first limit, and that apply will not refuse it.
-    fn check_first_limit(&self, subject: &Subject) -> Result<(), RpcError> {
+    /// Checks that apply will not refuse a first limit.
+    fn check_subject(&self, subject: &Subject) -> Result<(), RpcError> {
         if !subject.is_prefix()
             && !self.shared.auth.users.auth().has_user(&String::from_utf8_lossy(&subject.name))
         {
             return Err(errors::USER_NOT_FOUND);
         }
-        let is_ready = |id: u64| {
-            let peers = &self.shared.cluster.peers;
-            id == self.shared.cluster.member_id.0
-                || (peers.knows_limits(id) && peers.connected_since(id).is_some())
-        };
-        let unready =
-            self.shared.cluster.view().members.iter().map(|member| member.id).find(|id| !is_ready(*id));
-        unready.map_or(Ok(()), |id| Err(unsupported_by(id)))
+        Ok(())
     }
 
     async fn propose_limit_entry(

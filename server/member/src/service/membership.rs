@@ -13,7 +13,7 @@ use crate::{
     peer::client::{hashes::other_members, members, progress::is_left_behind},
     raft::outcome::PendingWrite,
     state::{NodeStatus, ReplicaMessage},
-    types::{Caller, wall_s},
+    types::wall_s,
 };
 use ::http::StatusCode;
 use cairn_core::{
@@ -171,18 +171,11 @@ impl Member {
     /// Asks the leader to promote a learner. Returns `None` if another leader may answer soon.
     async fn promote_at_leader(&self, id: MemberId) -> Option<Result<Vec<pb::Member>, RpcError>> {
         let leader = self.shared.cluster.raft.leader.load(Ordering::Acquire);
-        let token = match &self.client.caller {
-            // Only a leader with an older build needs the token. Newer ones trust this member to have checked its
-            // client, and the token stays here.
-            Caller::Token(token) if !self.shared.cluster.peers.names_itself(leader) => Some(token.as_str()),
-            _ => None,
-        };
         let identity = self.shared.cluster.identity_for(MemberId(leader));
         for url in self.shared.cluster.peers.urls_of(leader) {
             let dialer = &self.shared.options.dialer;
             let timeout = self.shared.options.peer_timeouts().silence();
-            let request =
-                members::request_promotion_within(dialer, &url, Some(identity), id.0, token, timeout);
+            let request = members::request_promotion(dialer, &url, identity, id.0, timeout);
             // Without a clear answer, the leader may have promoted the learner. A later refusal then proves nothing.
             let write = PendingWrite::begin();
             let response = match request.await {

@@ -30,10 +30,6 @@ impl Member {
         self.shared.proposer.change_registry(self.client.id, change).await
     }
 
-    pub fn may_change_registry(&self) -> bool {
-        self.shared.cluster.may_change_registry()
-    }
-
     pub fn request_bytes_max(&self) -> usize {
         self.shared.cluster.settings.request_bytes_max()
     }

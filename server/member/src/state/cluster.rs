@@ -86,25 +86,6 @@ impl ClusterState {
         self.registry.send_replace(registry);
     }
 
-    /// Returns whether no member would skip a change of the registry. Once the cluster has one, a member that is down
-    /// holds nothing up: it has said so before, or has joined since.
-    pub(crate) fn may_change_registry(&self) -> bool {
-        let is_in_use = self.registry().version > 0;
-        let knows = |id: u64| id == self.member_id.0 || self.peers.knows_registry(id).unwrap_or(is_in_use);
-        self.view().members.iter().all(|member| knows(member.id))
-    }
-
-    /// Returns whether no member would skip the entries that abort a CA rotation. Once an abort has begun, a member that
-    /// is down holds no entry up. If it has joined since with an older version, it never returns, so the abort waits.
-    pub(crate) fn may_abort_rotation(&self) -> bool {
-        let registry = self.registry();
-        let next = registry.authority.as_ref().and_then(|authority| authority.next.as_ref());
-        let has_begun = next.is_some_and(|next| next.is_aborting);
-        let knows =
-            |id: u64| id == self.member_id.0 || self.peers.features.knows_abort(id).unwrap_or(has_begun);
-        self.view().members.iter().all(|member| knows(member.id))
-    }
-
     /// Returns the cluster as it is applied here.
     pub(crate) fn view(&self) -> Arc<ClusterView> {
         self.view.lock().clone()
@@ -138,14 +119,6 @@ impl ClusterState {
     /// Returns the names that a plain request to another member carries.
     pub(crate) fn identity_for(&self, to: MemberId) -> PeerIdentity {
         PeerIdentity { cluster: self.cluster_id, from: self.member_id, to }
-    }
-
-    /// Returns whether the other voters that are connected are a majority without this member. Then it may leave them
-    /// for a while.
-    pub(crate) fn has_quorum_without_self(&self) -> bool {
-        let voters = self.view().members.voters_and_learners().0;
-        let others = voters.iter().filter(|id| **id != self.member_id.0);
-        others.filter(|id| self.peers.connected_since(**id).is_some()).count() > voters.len() / 2
     }
 
     /// Returns whether the alarm CORRUPT names this member.

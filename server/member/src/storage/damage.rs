@@ -3,7 +3,7 @@
 //!
 //! Owns      the rounds over the peers, and the alarm CORRUPT for corruption.
 //! Holds     1. the member serves and votes until a verified store of a peer is on its disk. So it never has to guess
-//!              whether the others can do without it, unless they run 0.3.0;
+//!              whether the others can do without it;
 //!           2. the alarm stops the writes of the whole cluster. So it is raised only if the voters that are not known
 //!              to be corrupt are no majority. The first start on a peer's store clears it.
 //! Never     gives up, or ends a member that is alone: its clients may never read the corrupt part.
@@ -17,7 +17,6 @@ use crate::{
     },
     state::shared::SharedState,
     storage::disk::{files::StoreReplacement, replaced::ReplacementMarker},
-    types::observer::EndReason,
 };
 use cairn_core::{Command, LogIndex, RpcError, admission::ClientId};
 use cairn_engine::{Error, without_advice};
@@ -110,9 +109,6 @@ impl<'a> StoreRepair<'a> {
                 return shared.replace_store(StoreReplacement::Repair(store, damage));
             }
             drop(hold);
-            if self.needs_older_peer() {
-                return shared.life.end(EndReason::Damaged(damage.into()));
-            }
             self.alarm_if_needed().await;
             if shared.cluster.has_peers() && round.is_multiple_of(ROUNDS_SILENT) {
                 warn!(
@@ -153,14 +149,6 @@ impl<'a> StoreRepair<'a> {
         while raft.applied_index.load(Ordering::Acquire) < committed {
             sleep(REPLAY_POLL).await;
         }
-    }
-
-    /// Returns whether the member should set its store aside first, because 0.3.0 sends none before that.
-    fn needs_older_peer(&self) -> bool {
-        let cluster = &self.member.shared.cluster;
-        let refuses = |id| self.fetcher.last_error(id) == Some(&FetchError::NotWhileRunning);
-        let has_older_peer = cluster.view().members.iter().any(|member| refuses(member.id));
-        has_older_peer && cluster.has_quorum_without_self()
     }
 
     fn has_sound_majority(&self) -> bool {

@@ -19,7 +19,7 @@ use super::undo::undo;
 use crate::moving::support::{Content, etcdctl, etcds, fill, members, run, until};
 
 fn programs() -> Option<(Etcd, PathBuf)> {
-    tools::etcd().zip(tools::fixture("last-release"))
+    tools::etcd().zip(tools::fixture("release-0.3"))
 }
 
 async fn filled_cluster(etcd: &Etcd, size: usize, layout: Layout) -> (Vec<Server>, Content) {

@@ -239,18 +239,18 @@ pub(super) const FIXTURES: &[Fixture] = &[
         ..PLAIN
     },
     Fixture {
-        name: "release-0.4",
-        what: "cargo: Cairn 0.4.0, for mixed clusters",
+        name: "last-release",
+        what: "cargo: Cairn 0.4.0, the only release that may share a cluster with this build",
         path: "cairn",
-        variable: Some("CAIRN_0_4_BIN"),
+        variable: Some("CAIRN_RELEASED_BIN"),
         recipe: "release d1d229be",
         ..PLAIN
     },
     Fixture {
-        name: "last-release",
-        what: "cargo: Cairn 0.3.0",
+        name: "release-0.3",
+        what: "cargo: Cairn 0.3.0, for its data, and as a peer that is refused",
         path: "cairn",
-        variable: Some("CAIRN_RELEASED_BIN"),
+        variable: Some("CAIRN_0_3_BIN"),
         recipe: "release b8ffe1f3",
         ..PLAIN
     },
@@ -259,14 +259,6 @@ pub(super) const FIXTURES: &[Fixture] = &[
         what: "cargo: the first release with `cairn init`",
         variable: Some("CAIRN_FIRST_INIT_DIR"),
         recipe: "release ef094b67",
-        ..PLAIN
-    },
-    Fixture {
-        name: "before-limits",
-        what: "cargo: the last release without limits",
-        path: "cairn",
-        variable: Some("CAIRN_BEFORE_LIMITS_BIN"),
-        recipe: "release 8bc30c2",
         ..PLAIN
     },
     Fixture {

@@ -2,7 +2,7 @@
 //! What a follower says about itself in its response to a heartbeat.
 //!
 //! Owns      its encoding in the field `index`, which Raft does not use there.
-//! Holds     0.3.0 ignores the field, and sends 0. That claims nothing.
+//! Holds     the value 0 claims nothing.
 //! Never     decides anything.
 
 #[derive(Clone, Copy, Default)]

@@ -1,9 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Asks the peers whether they have room on their disks.
-//!
-//! Owns      the question and its answer.
-//! Holds     a member of an earlier version does not know the question, and counts as having room.
-//! Never     decides what follows.
 
 use super::hashes::PeerAddress;
 use crate::peer::transport::{dialer::PeerDialer, headers::PeerIdentity, http};

@@ -81,18 +81,16 @@ pub async fn fetch_members(
     })
 }
 
-pub(crate) async fn request_promotion_within(
+/// The leader trusts this member to have checked its client, so the client's token stays here.
+pub(crate) async fn request_promotion(
     dialer: &PeerDialer,
     url: &str,
-    identity: Option<PeerIdentity>,
+    identity: PeerIdentity,
     id: u64,
-    token: Option<&str>,
     timeout: Duration,
 ) -> Result<PeerResponse, ConnectError> {
-    let token = token.map(|token| ("authorization", token.to_owned()));
-    let headers: Vec<_> = identity.into_iter().flat_map(|identity| identity.headers()).chain(token).collect();
     let path = format!("{PROMOTE}/{id}");
-    http::request_peer(dialer, url, Method::POST, &path, &headers, Bytes::new(), timeout).await
+    http::request_peer(dialer, url, Method::POST, &path, &identity.headers(), Bytes::new(), timeout).await
 }
 
 #[cfg(test)]

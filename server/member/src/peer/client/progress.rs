@@ -1,10 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Asks the peers whether they keep up with the Raft log.
-//!
-//! Owns      the request and its response.
-//! Holds     a peer counts as left behind if it says so, or does not respond in time. A member of an earlier version
-//!           rejects the request at once, and so counts as keeping up.
-//! Never     decides what follows.
+//! Asks the peers whether they keep up with the Raft log. One that does not respond in time counts as left behind.
 
 use super::hashes::PeerAddress;
 use crate::peer::transport::{

@@ -10,7 +10,6 @@
 use super::{
     callbacks,
     lane::{OpenLane, RETRY_LASTING, connect, dial_until_answered, upgrade},
-    limit_filter::LimitFilter,
     removal,
 };
 use crate::{
@@ -54,7 +53,6 @@ pub(super) async fn run(shared: Arc<SharedState>, peer: Arc<Peer>, lane: Lane) {
     let mut attempt = 0;
     let mut quick_retries = 0;
     let mut logged = None;
-    let mut filter = LimitFilter::default();
     while !shared.life.is_ended() {
         let urls = peer.urls_to_dial();
         let Some(url) = urls.get(attempt % urls.len().max(1)) else {
@@ -64,7 +62,7 @@ pub(super) async fn run(shared: Arc<SharedState>, peer: Arc<Peer>, lane: Lane) {
         };
         attempt += 1;
         let urgent_since = peer.outbox(Lane::Urgent).queue().open;
-        let error = match stream_messages(&shared, &peer, lane, url, &mut filter).await {
+        let error = match stream_messages(&shared, &peer, lane, url).await {
             Ok(never) => match never {},
             Err(error) => error,
         };
@@ -132,7 +130,6 @@ async fn stream_messages(
     peer: &Arc<Peer>,
     lane: Lane,
     url: &str,
-    filter: &mut LimitFilter,
 ) -> Result<Infallible, DialError> {
     let mut open = connect(shared, peer, lane, url).await?;
     let mut upgraded = upgrade(shared, peer, lane, &open).await;
@@ -143,7 +140,7 @@ async fn stream_messages(
         // Start scripts for etcd wait for these words.
         info!("remote-peer-id" = %peer.id, upgraded = upgraded.is_some(), "established TCP streaming connection with remote peer");
     }
-    let mut source = BatchSource { shared, peer, lane, filter, batch: MessageBatch::default() };
+    let mut source = BatchSource { shared, peer, lane, batch: MessageBatch::default() };
     loop {
         if let Some(sender) = upgraded {
             return send_upgraded(&mut source, sender, open).await;
@@ -262,7 +259,6 @@ struct BatchSource<'a> {
     shared: &'a Arc<SharedState>,
     peer: &'a Arc<Peer>,
     lane: Lane,
-    filter: &'a mut LimitFilter,
     /// It is empty between two frames, and keeps its memory.
     batch: MessageBatch,
 }
@@ -270,9 +266,6 @@ struct BatchSource<'a> {
 impl FrameSource for BatchSource<'_> {
     async fn next_frame(&mut self) -> Bytes {
         self.peer.outbox(self.lane).fill(&mut self.batch.messages).await;
-        if self.lane == Lane::Data {
-            self.filter.apply(self.shared, self.peer.id, &mut self.batch.messages);
-        }
         let frame = frame(&self.batch);
         clear_for_reuse(&mut self.batch.messages);
         self.peer.counters.sent_bytes.fetch_add(frame.len() as u64, Relaxed);

@@ -2,7 +2,8 @@
 //! Opens a connection for Raft's messages to a peer.
 //!
 //! Owns      the handshake of the member that dials, and the choice between a dial and a callback, and of an upgrade.
-//! Holds     a connection is returned only after the peer has answered with the expected cluster id and member id.
+//! Holds     a connection is returned only after the peer has answered with the expected cluster id and member id,
+//!           and has shown that it runs 0.4.0 or later.
 //! Never     sends a message.
 
 use super::{callbacks, greeting::hello};
@@ -38,7 +39,6 @@ pub(super) struct OpenLane {
     pub frames: mpsc::Sender<Bytes>,
     pub responses: FrameReader<Incoming>,
     pub protocol: u32,
-    offers_upgrade: bool,
 }
 
 /// Heartbeats, votes and lease renewals must pass a link that loses large packets.
@@ -108,15 +108,18 @@ async fn open_http2(
     // The channel has room for the first frame.
     frames.send(frame(&hello(shared, peer.id, 0))).await.ok();
     let response = connection.request(RAFT_STREAM, out).await?;
-    let offers_upgrade = response.headers().contains_key(OFFERS_UPGRADE);
+    let is_too_old = !response.headers().contains_key(OFFERS_UPGRADE);
     let (welcome, responses) = read_welcome(shared.cluster_id, peer.id, response).await?;
+    // An older member accepts the handshake, but would skip entries that it does not know, or stop at them.
+    if is_too_old {
+        return Err(DialError::TooOld);
+    }
     Ok(OpenLane {
         url: url.to_owned(),
         connection: Arc::new(connection),
         frames,
         responses,
         protocol: welcome.protocol,
-        offers_upgrade,
     })
 }
 
@@ -127,8 +130,8 @@ pub(super) async fn upgrade(
     lane: Lane,
     open: &OpenLane,
 ) -> Option<FrameSender> {
-    let OpenLane { url, connection, offers_upgrade, .. } = open;
-    if !offers_upgrade || lane != Lane::Data || connection.is_callback {
+    let OpenLane { url, connection, .. } = open;
+    if lane != Lane::Data || connection.is_callback {
         return None;
     }
     let hello = hello(shared, peer.id, 0);

@@ -8,7 +8,6 @@ pub mod callbacks;
 pub mod dial;
 pub mod greeting;
 pub mod lane;
-pub(crate) mod limit_filter;
 pub mod membership;
 pub mod removal;
 pub mod repair;

@@ -20,12 +20,10 @@ use crate::{
         table::{InboundConnection, PeerCounters, RECEIVED_BYTES_MAX},
         transport::{
             handshake::{
-                HELLO_BYTES_MAX, PeerRejection, REMOVED, check_addressed, frame_response, read_hello,
+                HELLO_BYTES_MAX, PeerRejection, REMOVED, UPGRADE_ADVICE, check_addressed, frame_response,
+                read_hello,
             },
-            headers::{
-                CALLS_BACK, IS_CALLBACK, KNOWS_ABORT, KNOWS_COMPRESSION, KNOWS_HISTORY, KNOWS_LIMITS,
-                KNOWS_REGISTRY, KNOWS_TARGETS, LEADER_PRIORITY, NAMES_ITSELF, OFFERS_UPGRADE, TAKEOVER_TAG,
-            },
+            headers::{CALLS_BACK, IS_CALLBACK, LEADER_PRIORITY, OFFERS_UPGRADE, SINCE_0_4, TAKEOVER_TAG},
             upgrade,
             wire::{FrameError, FrameReader, Hello, MessageBatch, RAFT_STREAM, RESEND, SNAPSHOT, frame},
         },
@@ -67,13 +65,7 @@ pub(super) async fn serve(
     }
     let shared = &member.shared;
     let path = request.uri().path().to_owned();
-    let names_itself = request.headers().contains_key(NAMES_ITSELF);
-    let knows_limits = request.headers().contains_key(KNOWS_LIMITS);
-    let knows_history = request.headers().contains_key(KNOWS_HISTORY);
-    let knows_registry = request.headers().contains_key(KNOWS_REGISTRY);
-    let knows_abort = request.headers().contains_key(KNOWS_ABORT);
-    let knows_targets = request.headers().contains_key(KNOWS_TARGETS);
-    let knows_compression = request.headers().contains_key(KNOWS_COMPRESSION);
+    let is_too_old = !request.headers().contains_key(SINCE_0_4);
     let calls_back = request.headers().get(CALLS_BACK).is_some_and(|value| value == "true");
     let is_callback = request.headers().get(IS_CALLBACK).is_some_and(|value| value == "true");
     let priority = request.headers().get(LEADER_PRIORITY).and_then(|value| value.to_str().ok()?.parse().ok());
@@ -86,7 +78,7 @@ pub(super) async fn serve(
     let greeted = async {
         let hello = read_hello(&mut frames, shared.options.peer_timeouts()).await?;
         from = Some(MemberId(hello.from));
-        admit(shared, address, &hello, takeover_tag).await?;
+        admit(shared, address, &hello, takeover_tag, is_too_old).await?;
         Ok::<_, PeerRejection>(hello)
     };
     let hello = match greeted.await {
@@ -96,17 +88,10 @@ pub(super) async fn serve(
             return rejection.into();
         }
     };
-    shared.peers.features.set_names_itself(hello.from, names_itself);
-    shared.peers.features.set_knows_limits(hello.from, knows_limits);
-    shared.peers.features.set_knows_history(hello.from, knows_history);
-    shared.peers.features.set_knows_registry(hello.from, knows_registry);
-    shared.peers.features.set_knows_abort(hello.from, knows_abort);
-    shared.peers.features.set_knows_targets(hello.from, knows_targets);
-    shared.peers.features.set_knows_compression(hello.from, knows_compression);
     frames.allow(frame_bytes_max(&shared.options));
     match &path[..] {
         RAFT_STREAM => {
-            shared.peers.features.set_leader_priority(hello.from, priority.unwrap_or_default());
+            shared.peers.set_leader_priority(hello.from, priority.unwrap_or_default());
             shared.peers.note_own_urls(&hello);
             if let Some(peer) = shared.peers.get(hello.from) {
                 peer.cannot_dial.store(is_callback, Relaxed);
@@ -117,9 +102,7 @@ pub(super) async fn serve(
                 return upgrade::switching_protocols();
             }
             let mut response = serve_stream(shared, hello, calls_back, frames).await;
-            if connection.is_some() {
-                response.headers_mut().insert(OFFERS_UPGRADE, HeaderValue::from_static("true"));
-            }
+            response.headers_mut().insert(OFFERS_UPGRADE, HeaderValue::from_static("true"));
             response
         }
         RESEND => repair::serve_request(shared, &hello).await,
@@ -127,12 +110,14 @@ pub(super) async fn serve(
     }
 }
 
-/// Admits members of this cluster. Refuses removed members (CL-5), members of other clusters, and unknown callers.
+/// Admits members of this cluster. Refuses removed members (CL-5), members of other clusters, unknown callers, and
+/// releases before 0.4.0.
 async fn admit(
     shared: &Arc<SharedState>,
     address: &str,
     hello: &Hello,
     takeover_tag: Option<u32>,
+    is_too_old: bool,
 ) -> Result<(), PeerRejection> {
     let is_of_other_takeover =
         takeover_tag.zip(shared.options.takeover_tag).is_some_and(|(tag, own)| tag != own);
@@ -146,8 +131,15 @@ async fn admit(
         return Err(PeerRejection(StatusCode::PRECONDITION_FAILED, text));
     }
     match shared.cluster.node_status(MemberId(hello.from)) {
-        NodeStatus::Member => Ok(()),
         NodeStatus::Removed => Err(PeerRejection(StatusCode::FORBIDDEN, REMOVED.to_owned())),
+        _ if is_too_old => {
+            let text = format!(
+                "{:x} runs Cairn 0.3.0 or older, and {} 0.5.0 or later: {UPGRADE_ADVICE}",
+                hello.from, shared.member_id
+            );
+            Err(PeerRejection(StatusCode::PRECONDITION_FAILED, text))
+        }
+        NodeStatus::Member => Ok(()),
         NodeStatus::Unknown => admit_unknown(shared, address, hello).await,
     }
 }

@@ -3,8 +3,7 @@
 //!
 //! Owns      the check of the headers in which a member names its cluster, itself and the member it asks.
 //! Holds     1. only members get answers about leases, hashes and promotions;
-//!           2. older builds send no names. A request without names is answered if the caller has shown a member's
-//!              certificate, or while some member may still run such a build.
+//!           2. a request without names is answered only if the caller has shown a member's certificate.
 //! Never     reads a body, or guards the records of `/members`: a new member asks for them before it has an id.
 
 use crate::{
@@ -26,8 +25,8 @@ use http::{HeaderMap, Response, StatusCode};
 pub(crate) enum CallerKind {
     /// The caller has named itself, and is a member.
     Member,
-    /// The caller may be a member with an older build.
-    Unnamed,
+    /// The caller has shown a member's certificate, but does not say which member it is.
+    Certified,
 }
 
 /// Checks the caller of a plain request. `is_certified` says that the caller has shown a member's certificate.
@@ -40,12 +39,9 @@ pub(super) fn admit(
         let text = headers.get(name).map(|id| id.to_str().unwrap_or_default());
         text.map(|text| u64::from_str_radix(text, 16).unwrap_or_default())
     };
-    let cluster = shared.cluster.view();
     let Some((from, to)) = id(FROM).zip(id(TO)) else {
-        let own = shared.member_id.0;
-        let is_open = is_certified || !shared.peers.features.all_name_themselves(&cluster.members, own);
-        return if is_open {
-            Ok(CallerKind::Unnamed)
+        return if is_certified {
+            Ok(CallerKind::Certified)
         } else {
             Err(forbidden("it does not say which member it is"))
         };

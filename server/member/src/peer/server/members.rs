@@ -75,10 +75,11 @@ async fn promote(
     };
     let token = headers.get(header::AUTHORIZATION).and_then(|token| token.to_str().ok());
     let caller = match (token, caller_kind) {
+        // 0.4.0 passes its client's token on until this member has called it.
         (Some(token), _) => Caller::with_token(token),
         // The member that asks has already checked its client.
         (None, CallerKind::Member) => Caller::Itself,
-        (None, CallerKind::Unnamed) => Caller::Nobody,
+        (None, CallerKind::Certified) => Caller::Nobody,
     };
     let member = member.called_by(caller);
     let promoted = async {

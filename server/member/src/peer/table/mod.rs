@@ -4,7 +4,6 @@
 //! Owns      the table of peers, the messages that wait for them, and what is kept for their snapshots.
 //! Never     streams messages or admits a caller: `replication` and `peers` do.
 
-mod features;
 mod inbound;
 mod log_holds;
 mod other_clusters;

@@ -8,7 +8,6 @@
 //! Never     reads more of a message than its kind and its receiver.
 
 use super::{
-    features::PeerFeatures,
     inbound::InboundConnections,
     log_holds::LogHolds,
     other_clusters::OtherClusters,
@@ -52,7 +51,8 @@ pub(crate) struct Peers {
     refused_handshakes: RejectionCounter,
     refused_messages: RejectionCounter,
     pub(crate) inbound: InboundConnections,
-    pub(crate) features: PeerFeatures,
+    /// The `--leader-priority` from the last handshake of each peer.
+    leader_priorities: Mutex<BTreeMap<u64, i64>>,
     pub(crate) other_clusters: OtherClusters,
     pub(crate) removal_claim: Mutex<Option<RemovalClaim>>,
     pub(crate) received: Arc<Semaphore>,
@@ -74,7 +74,7 @@ impl Peers {
             refused_handshakes: RejectionCounter::default(),
             refused_messages: RejectionCounter::default(),
             inbound: InboundConnections::default(),
-            features: PeerFeatures::default(),
+            leader_priorities: Mutex::default(),
             other_clusters: OtherClusters::default(),
             removal_claim: Mutex::default(),
             received: Arc::new(Semaphore::new(RECEIVED_BYTES_MAX)),
@@ -166,35 +166,13 @@ impl Peers {
         feedback
     }
 
-    /// Returns whether a peer names itself in plain requests. Such a peer also trusts other members to have checked
-    /// their clients.
-    pub(crate) fn names_itself(&self, id: u64) -> bool {
-        self.features.names_itself(id)
-    }
-
-    /// Returns whether a peer's last handshake said that it can apply the entries about limits.
-    pub(crate) fn knows_limits(&self, id: u64) -> bool {
-        self.features.knows_limits(id) == Some(true)
-    }
-
-    /// Returns whether a peer's last handshake said that it applies the entries about the id of a history.
-    pub(crate) fn knows_history(&self, id: u64) -> bool {
-        self.features.knows_history(id)
-    }
-
-    /// Returns whether a peer applies the entries about the registry, or `None` if it has not called yet.
-    pub(crate) fn knows_registry(&self, id: u64) -> Option<bool> {
-        self.features.knows_registry(id)
-    }
-
-    /// Returns whether a peer can open a store with compressed values, or `None` if it has not called yet.
-    pub(crate) fn knows_compression(&self, id: u64) -> Option<bool> {
-        self.features.knows_compression(id)
+    pub(crate) fn set_leader_priority(&self, id: u64, priority: i64) {
+        self.leader_priorities.lock().insert(id, priority);
     }
 
     /// Returns a peer's `--leader-priority`. One that has not called yet outranks nobody.
     pub(crate) fn leader_priority(&self, id: u64) -> i64 {
-        self.features.leader_priority(id).unwrap_or(i64::MIN)
+        self.leader_priorities.lock().get(&id).copied().unwrap_or(i64::MIN)
     }
 
     /// Returns the URLs at which a peer answers plain HTTP.

@@ -7,11 +7,8 @@
 
 use super::{
     dialer::{ConnectError, DialRoute, PeerDialer, PeerSocket, TlsFailure},
-    handshake::REMOVED,
-    headers::{
-        CALLS_BACK, IS_CALLBACK, KNOWS_ABORT, KNOWS_COMPRESSION, KNOWS_HISTORY, KNOWS_LIMITS, KNOWS_REGISTRY,
-        KNOWS_TARGETS, LEADER_PRIORITY, NAMES_ITSELF, PeerIdentity, TAKEOVER_TAG,
-    },
+    handshake::{REMOVED, UPGRADE_ADVICE},
+    headers::{CALLS_BACK, FEATURES, IS_CALLBACK, LEADER_PRIORITY, PeerIdentity, TAKEOVER_TAG},
     http::PeerResponse,
     silence::SilenceTimer,
     timeouts::{PING_AFTER, PeerTimeouts},
@@ -58,6 +55,8 @@ pub(crate) enum DialError {
     Other { cluster_id: u64, member_id: u64 },
     #[error("it answers in version {0} of the peer protocol, which is not spoken here")]
     Protocol(u32),
+    #[error("it runs Cairn 0.3.0 or older, and this member 0.5.0 or later: {UPGRADE_ADVICE}")]
+    TooOld,
     #[error("the connection ended")]
     Ended,
 }
@@ -79,6 +78,7 @@ impl DialError {
         match self {
             DialError::Connect(ConnectError::Tls(refused)) => refused.has_advice(),
             DialError::Connect(ConnectError::Untrusted(_) | ConnectError::Url(_)) => true,
+            DialError::TooOld => true,
             DialError::Refused { status, .. } => {
                 matches!(*status, StatusCode::PRECONDITION_FAILED | StatusCode::NOT_FOUND)
             }
@@ -240,22 +240,13 @@ impl PeerConnection {
     /// Returns the headers that describe this member and its build.
     fn handshake_headers(&self) -> HeaderMap {
         let flag = |is_set: bool| HeaderValue::from_static(if is_set { "true" } else { "false" });
-        let features = [
-            NAMES_ITSELF,
-            KNOWS_LIMITS,
-            KNOWS_HISTORY,
-            KNOWS_REGISTRY,
-            KNOWS_ABORT,
-            KNOWS_TARGETS,
-            KNOWS_COMPRESSION,
-        ];
         let settings = [
             (LEADER_PRIORITY, self.leader_priority.into()),
             (TAKEOVER_TAG, self.takeover_tag.map_or(HeaderValue::from_static(""), HeaderValue::from)),
             (CALLS_BACK, flag(self.offers_callbacks)),
             (IS_CALLBACK, flag(self.is_callback)),
         ];
-        let headers = features.into_iter().map(|name| (name, flag(true))).chain(settings);
+        let headers = FEATURES.into_iter().map(|name| (name, flag(true))).chain(settings);
         headers.map(|(name, value)| (HeaderName::from_static(name), value)).collect()
     }
 }

@@ -2,8 +2,8 @@
 //! The protocol by which an unhealthy member lets a peer serve its clients.
 //!
 //! Owns      its paths and messages, and the connections to that peer.
-//! Holds     1. an HTTP status of 4xx means that the peer has executed nothing. 0.3.0 responds with 404. A proxy in
-//!              between may respond with 5xx after the peer has the request;
+//! Holds     1. an HTTP status of 4xx means that the peer has executed nothing. A proxy in between may respond
+//!              with 5xx after the peer has the request;
 //!           2. a client that reads nothing holds up no other client's responses.
 //! Never     chooses a peer, or retries.
 

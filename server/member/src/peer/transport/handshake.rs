@@ -22,6 +22,10 @@ pub(crate) const HELLO_BYTES_MAX: usize = 64 << 10;
 /// The answer to a removed member, in etcd's words.
 pub const REMOVED: &str = "cannot process message from removed member";
 
+/// What to do about a cluster that mixes this version with one before 0.4.0.
+pub(crate) const UPGRADE_ADVICE: &str =
+    "upgrade through 0.4.0, which every member must run before any runs a later version";
+
 /// Why this member refuses a peer.
 pub(crate) struct PeerRejection(pub StatusCode, pub String);
 

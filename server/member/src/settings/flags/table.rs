@@ -141,7 +141,7 @@ flag_table! {
     flag("feature-gates", Member, Gates, "", "feature-gates", AsEtcd,
         "etcd's feature gates, as a list of NAME=BOOL; AllAlpha and AllBeta set all gates of that stage"),
     flag("compress-values", Member, Bool, "true", "compress-values", Own,
-        "compress new values in the store, once all members support store format 2; compressed values stay readable with false"),
+        "compress new values in the store, which then has format 2; compressed values stay readable with false"),
     flag("gather-writes", Member, Bool, "true", "gather-writes", Own,
         "batch writes (group commit): under steady load from independent writers, a write waits up to 2ms to share an fsync with later ones; saves CPU time and disk writes")
         => gather_writes: bool,

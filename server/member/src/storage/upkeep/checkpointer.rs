@@ -106,7 +106,7 @@ pub(crate) fn run(shared: &Arc<SharedState>) {
     }
     // Only a clean stop gets a last checkpoint. After a failure nothing more is written.
     if matches!(shared.life.ended.get(), Some(EndReason::Stopped)) {
-        // A member that stops soon after its first start may not have known its cluster at the last decision.
+        // A member that stops soon after its first start may not have known a leader at the last decision.
         scheduler.compression.adjust(shared);
         fail_on_error(shared, last_checkpoint(shared));
         fail_on_error(shared, keep_reserves(shared, SurplusPolicy::Free));

@@ -2,13 +2,12 @@
 //! Whether this member's checkpoints compress values.
 //!
 //! Owns      that decision, the size of a step that compresses values again, and the log lines about dictionaries.
-//! Holds     a store becomes format 2 only after every member has said that it knows the format, because any member
-//!           may need this store as a snapshot.
+//! Holds     a store becomes format 2 only once this member has known a leader. So one that has refused all its peers as
+//!           too old can still go back to their version.
 //! Never     takes compression back: a store with compressed values stays format 2 until they are purged, or until
 //!           `engine defrag` rewrites it.
 
 use crate::state::shared::SharedState;
-use cairn_core::MemberId;
 use cairn_engine::io::Budget;
 use tracing::{info, warn};
 
@@ -29,8 +28,6 @@ pub(super) fn step_within_quota(shared: &SharedState) -> Option<Budget> {
 }
 
 pub(super) struct CompressionSwitch {
-    /// The member that was last named in the log output for its older build.
-    older_member: Option<u64>,
     dictionaries: u64,
     repairs: u64,
 }
@@ -38,11 +35,7 @@ pub(super) struct CompressionSwitch {
 impl CompressionSwitch {
     pub(super) fn new(shared: &SharedState) -> CompressionSwitch {
         let stats = shared.disk.db.stats();
-        CompressionSwitch {
-            older_member: None,
-            dictionaries: stats.dictionaries,
-            repairs: stats.dictionary_repairs,
-        }
+        CompressionSwitch { dictionaries: stats.dictionaries, repairs: stats.dictionary_repairs }
     }
 
     /// Decides for the next checkpoints, and logs what the last ones have done.
@@ -58,34 +51,7 @@ impl CompressionSwitch {
         self.dictionaries = stats.dictionaries;
         self.repairs = stats.dictionary_repairs;
 
-        let view = shared.cluster.view();
-        let others = || view.members.iter().map(|member| member.id).filter(|id| *id != shared.member_id.0);
-        self.report_older(shared, others().find(|id| shared.peers.knows_compression(*id) == Some(false)));
-        // A member that is down holds nothing up once the store is of format 2.
-        let is_in_use = self.dictionaries > 0;
-        let all_know = others().all(|id| shared.peers.knows_compression(id).unwrap_or(is_in_use));
-        // A member that has just joined does not know yet who else belongs to its cluster.
-        let knows_cluster = view.members.get(shared.member_id.0).is_some();
-        shared
-            .disk
-            .db
-            .set_compression(shared.options.boot.options.compress_values && knows_cluster && all_know);
-    }
-
-    fn report_older(&mut self, shared: &SharedState, older_member: Option<u64>) {
-        if older_member == self.older_member {
-            return;
-        }
-        self.older_member = older_member;
-        let Some(id) = older_member.map(MemberId) else { return };
-        if self.dictionaries > 0 {
-            warn!(
-                "remote-member-id" = %id,
-                advice = "upgrade that member, or rewrite this store with `engine defrag --format 1`",
-                "a member runs a build that cannot take this store as a snapshot, because its values are compressed"
-            );
-        } else if shared.options.boot.options.compress_values {
-            info!("remote-member-id" = %id, "values stay plain while a member runs a build without compression");
-        }
+        let may_compress = self.dictionaries > 0 || *shared.life.knows_leader.borrow();
+        shared.disk.db.set_compression(shared.options.boot.options.compress_values && may_compress);
     }
 }

@@ -10,7 +10,7 @@ use crate::{
     api::grpc::{GrpcCall, status::RpcStatus},
     enrollment::membership::{MemberPki, PkiError},
 };
-use cairn_core::registry::{self, ABORT_UNDER_WAY, AuthorityRecord, MEMBER_TOO_OLD, RegistryChange};
+use cairn_core::registry::{self, ABORT_UNDER_WAY, RegistryChange};
 use cairn_host::security::pki::authority::CERTIFICATES_FILE;
 use cairn_insight::{
     AuthorityFacts, CertificateList, CertificateListRequest, RevokeRequest, RotateRequest, RotationStep,
@@ -43,12 +43,8 @@ fn pki_of(call: &GrpcCall) -> Result<MemberPki, Status> {
     Ok(MemberPki { dir: gate.pki.clone(), member: call.member.clone() })
 }
 
-async fn recorded_authority(pki: &MemberPki) -> Result<AuthorityRecord, PkiError> {
-    Ok(pki.authority_record().await?.ok_or(MEMBER_TOO_OLD)?)
-}
-
 async fn take_step(pki: &MemberPki, request: RotateRequest) -> Result<(), PkiError> {
-    let present = recorded_authority(pki).await?;
+    let present = pki.authority_record().await?;
     let is_under_way = present.next.as_ref().is_some_and(|next| !next.holders.is_empty());
     let is_aborting = present.next.as_ref().is_some_and(|next| next.is_aborting);
     let change = match request.step() {
@@ -97,14 +93,14 @@ service!(
             request: Request<CertificateListRequest>,
         ) -> ServiceResult<CertificateList> {
             let call = authorize(&request)?;
-            recorded_authority(&pki_of(&call)?).await?;
+            pki_of(&call)?.authority_record().await?;
             Ok(Response::new(call.member.certificate_list()))
         }
 
         async fn revoke(&self, request: Request<RevokeRequest>) -> ServiceResult<CertificateList> {
             let call = authorize(&request)?;
             let id = request.into_inner().id;
-            recorded_authority(&pki_of(&call)?).await?;
+            pki_of(&call)?.authority_record().await?;
             if !call.member.registry().keys.contains_key(&id) {
                 return Err(RpcStatus::from(registry::NO_SUCH_KEY).into());
             }

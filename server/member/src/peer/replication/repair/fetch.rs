@@ -22,7 +22,6 @@ use crate::{
     settings::options::MemberOptions,
 };
 use cairn_core::{ClusterId, LogIndex, MemberId};
-use http::StatusCode;
 use hyper::body::Incoming;
 use std::{collections::BTreeMap, time::Instant};
 use tokio::{
@@ -37,8 +36,6 @@ use tracing::{info, warn};
 pub(crate) enum FetchError {
     #[error("{0}")]
     Unreachable(String),
-    #[error("it sends no store to a member that is connected to it")]
-    NotWhileRunning,
     #[error("its store is damaged too: {0}")]
     Damaged(String),
     #[error("{0}")]
@@ -127,9 +124,6 @@ impl<'a> StoreFetcher<'a> {
                 .unwrap_or(Err(DialError::TimedOut))
             {
                 Ok(accepted) => return Ok(accepted),
-                Err(DialError::Refused { status: StatusCode::CONFLICT, .. }) => {
-                    return Err(FetchError::NotWhileRunning);
-                }
                 Err(error) => last_error = error.to_string(),
             }
         }

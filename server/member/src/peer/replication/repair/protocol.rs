@@ -3,10 +3,6 @@
 //!
 //! The peer welcomes the request, and sends its store over a connection of its own. It names the `wanted` entry in the
 //! handshake of that connection, which distinguishes the transfer from a Raft snapshot.
-//!
-//! Owns      the state of the requester, and the report of a failed transfer.
-//! Holds     0.3.0 ignores both. It refuses a requester that runs, and reports no failure.
-//! Never     opens a connection.
 
 use crate::peer::transport::wire::Hello;
 use std::time::Duration;
