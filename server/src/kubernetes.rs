@@ -151,5 +151,5 @@ fn dialer() -> Result<PeerDialer, TlsError> {
     let file = Path::new(SERVICE_ACCOUNT_DIR).join("ca.crt");
     let trust = ServerTrust::Authorities { file, revoked: None, allowed: AllowedSubjects::Any };
     let tls = DialTls::new(DialTlsSettings { shown: None, trust, protocol: TlsProtocol::default() })?;
-    Ok(PeerDialer { tls: Some(Arc::new(tls)) })
+    Ok(PeerDialer::new(Some(Arc::new(tls))))
 }

@@ -35,7 +35,7 @@ pub use cairn_core::{
 pub use handle::{Member, offline};
 pub use peer::forwarding::forwarder::Forwarder;
 pub use peer::forwarding::watch::{MovableWatch, WatchEvent};
-pub use peer::transport::callback::{CALLBACK_PREFACE, CallbackQueue, accept_callback};
+pub use peer::transport::callback::{CALLBACK_PREFACE, CallbackQueue};
 pub use peer::transport::connection::probe_http2;
 pub use peer::transport::forwarding::{
     FORWARD_CALL, ForwardError, ForwardedCall, ForwardedCaller, WatchInput,

@@ -26,7 +26,7 @@ pub(super) fn open_tls(options: &DaemonOptions) -> Result<(TlsByRole, PeerDialer
     let client = options.client_tls.as_ref().map(open_one).transpose()?;
     let peer = options.peer_tls.as_ref().map(open_one).transpose()?;
     let tls = options.dialled_tls.clone().map(DialTls::new).transpose()?.map(Arc::new);
-    Ok((TlsByRole { client, peer }, PeerDialer { tls }))
+    Ok((TlsByRole { client, peer }, PeerDialer::new(tls)))
 }
 
 /// The first renewal of a process.

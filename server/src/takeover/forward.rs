@@ -120,7 +120,7 @@ fn own_certificate_dialer(options: &DaemonOptions) -> Option<PeerDialer> {
     };
     let shown = Some((tls.settings.cert.clone(), tls.settings.key.clone()));
     let settings = DialTlsSettings { shown, trust, protocol: tls.settings.protocol.clone() };
-    Some(PeerDialer { tls: Some(Arc::new(DialTls::new(settings).ok()?)) })
+    Some(PeerDialer::new(Some(Arc::new(DialTls::new(settings).ok()?))))
 }
 
 impl Forwarder {

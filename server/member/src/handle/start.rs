@@ -106,7 +106,12 @@ fn build_shared(
     let queues = Arc::<ThreadQueues>::default();
     let raft = Arc::new(RaftStatus::default());
     raft.set_applied(state.last_applied());
-    let peers = Peers::new(Handle::current(), options.known_peers.clone(), options.named_peers.clone());
+    let peers = Peers::new(
+        Handle::current(),
+        options.dialer.clone(),
+        options.known_peers.clone(),
+        options.named_peers.clone(),
+    );
     let peers = Arc::new(peers);
     let settings = Arc::new(LiveSettings::new(options.clone()));
     let cluster =

@@ -29,7 +29,7 @@ use cairn_host::{
 use cairn_http2::budget::ListenerDebt;
 use cairn_http2::{KeepAlive, PREFACE, PingPolicy, RequestHead, Settings};
 use cairn_insight::ShownCertificate;
-use cairn_member::{CALLBACK_PREFACE, accept_callback, printable};
+use cairn_member::{CALLBACK_PREFACE, printable};
 use futures_util::future::{BoxFuture, OptionFuture};
 use rustix::net::sockopt;
 use std::{io, net::SocketAddr, os::unix::net::UnixStream as StdUnixStream, sync::Arc, time::Duration};
@@ -131,7 +131,8 @@ async fn negotiate(
         first.inspect_err(|error| debug!(remote = %address, %error, "a connection ended early")).ok()??;
     if role == ListenerRole::Peer && first == CALLBACK_PREFACE[0] {
         if let RawSocket::Tcp(stream) = socket
-            && let Ok(Err(error)) = timeout(HANDSHAKE_LIMIT, accept_callback(stream)).await
+            && let Some(member) = api.running().cloned().or_else(|| api.takeover.as_ref()?.witness())
+            && let Ok(Err(error)) = timeout(HANDSHAKE_LIMIT, member.dialer().accept_callback(stream)).await
         {
             debug!(remote = %address, %error, "a connection ended early");
         }

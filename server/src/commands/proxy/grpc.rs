@@ -75,7 +75,7 @@ pub(super) async fn start(flags: &GrpcProxyFlags) -> Result<(), ProxyStartError>
     {
         return Err(refused(endpoints::explain(ConnectError::Untrusted(url.clone()))));
     }
-    let host = Arc::new(DaemonHost { dialer: PeerDialer { tls: dial }, budget: budget.clone() });
+    let host = Arc::new(DaemonHost { dialer: PeerDialer::new(dial), budget: budget.clone() });
     let port = ProxyListener {
         proxy: Proxy::spawn(settings(flags, address, urls.clone()), host),
         tls,

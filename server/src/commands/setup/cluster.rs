@@ -91,7 +91,7 @@ impl ClusterClient {
         let pki = pki.clone();
         let loaded = spawn_blocking(move || load_root_tls(&pki)).await;
         let tls = loaded.expect("reading certificates does not panic")?;
-        Ok(ClusterClient::new(urls, PeerDialer { tls: Some(Arc::new(tls)) }))
+        Ok(ClusterClient::new(urls, PeerDialer::new(Some(Arc::new(tls)))))
     }
 
     async fn attempt<T>(&self, call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {

@@ -55,7 +55,7 @@ pub(super) struct Machine {
 
 /// Returns a dialer with the certificates that a member presents to its peers.
 pub(crate) fn peer_dialer(member: &DaemonOptions) -> Result<PeerDialer, SetupError> {
-    Ok(PeerDialer { tls: member.dialled_tls.clone().map(DialTls::new).transpose()?.map(Arc::new) })
+    Ok(PeerDialer::new(member.dialled_tls.clone().map(DialTls::new).transpose()?.map(Arc::new)))
 }
 
 impl Machine {

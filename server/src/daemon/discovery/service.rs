@@ -96,7 +96,7 @@ pub(crate) async fn register(
     service: &DiscoveryService,
 ) -> Result<String, ServiceError> {
     let tls = service.tls.clone().map(DialTls::new).transpose()?.map(Arc::new);
-    let registry = RegistryClient::new(service, RegistryDialer(PeerDialer { tls }));
+    let registry = RegistryClient::new(service, RegistryDialer(PeerDialer::new(tls)));
     let own = MemberId::at_bootstrap(&options.advertise_peer, &service.token);
     let keys = RegistryKeys::new(&service.token, own);
     let value: Vec<String> =

@@ -96,7 +96,7 @@ async fn runs_with_flags(member: &Member, url: &str, id: u64) -> bool {
         return certificate
             .is_some_and(|certificate| !member.registry().keys.contains_key(&certificate.key_id));
     }
-    let response = fetch_members(&PeerDialer { tls: None }, url, CALL_TIMEOUT).await;
+    let response = fetch_members(&PeerDialer::default(), url, CALL_TIMEOUT).await;
     response.is_ok_and(|(members, _)| members.iter().any(|listed| listed.id == id))
 }
 

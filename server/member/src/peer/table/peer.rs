@@ -41,7 +41,12 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    pub(super) fn new(id: MemberId, urls: Vec<String>, counters: Arc<PeerCounters>) -> Peer {
+    pub(super) fn new(
+        id: MemberId,
+        urls: Vec<String>,
+        counters: Arc<PeerCounters>,
+        callbacks: CallbackRequester,
+    ) -> Peer {
         Peer {
             id,
             urls: Mutex::new(urls),
@@ -49,7 +54,7 @@ impl Peer {
             urls_changed: Notify::new(),
             data: PeerOutbox::default(),
             urgent: PeerOutbox::default(),
-            callbacks: CallbackRequester::default(),
+            callbacks,
             callback_route: Mutex::default(),
             cannot_dial: AtomicBool::new(false),
             round_trip: Mutex::default(),
@@ -128,12 +133,18 @@ impl Peer {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::peer::transport::dialer::PeerDialer;
     use futures_util::FutureExt as _;
 
     #[test]
     fn a_dial_is_given_up_only_when_the_peer_has_left_its_url() {
         let urls = |names: &[&str]| Vec::from_iter(names.iter().map(|name| (*name).to_owned()));
-        let peer = Peer::new(MemberId(1), urls(&["old"]), Arc::default());
+        let peer = Peer::new(
+            MemberId(1),
+            urls(&["old"]),
+            Arc::default(),
+            PeerDialer::default().callback_requester(),
+        );
         let mut left = std::pin::pin!(peer.wait_until_left("old"));
         assert_eq!(left.as_mut().now_or_never(), None);
         peer.set_urls(urls(&["old", "new"]));

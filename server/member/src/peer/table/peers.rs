@@ -18,7 +18,7 @@ use super::{
     stats::{PeerCounters, RejectionCounter},
 };
 use crate::{
-    peer::transport::{connection::PeerConnection, snapshot::inbox::StoreInbox, wire},
+    peer::transport::{connection::PeerConnection, dialer::PeerDialer, snapshot::inbox::StoreInbox, wire},
     state::ReplicaMessage,
     types::PeerStats,
 };
@@ -44,6 +44,7 @@ pub(crate) const RECEIVED_BYTES_MAX: usize = 64 << 20;
 /// The peers of this member.
 pub(crate) struct Peers {
     pub(crate) runtime: Handle,
+    dialer: PeerDialer,
     pub(crate) pending: PendingPeers,
     table: RwLock<BTreeMap<u64, Arc<Peer>>>,
     /// The counts of every peer that was ever in the table.
@@ -65,9 +66,10 @@ pub(crate) struct Peers {
 impl Peers {
     /// Makes an empty table. `known` are the peers that are known from the start. The members at the URLs `named` may
     /// confirm others.
-    pub(crate) fn new(runtime: Handle, known: PeerUrls, named: Vec<String>) -> Peers {
+    pub(crate) fn new(runtime: Handle, dialer: PeerDialer, known: PeerUrls, named: Vec<String>) -> Peers {
         Peers {
             runtime,
+            dialer,
             pending: PendingPeers::new(known, named),
             table: RwLock::default(),
             counters: Mutex::default(),
@@ -127,7 +129,7 @@ impl Peers {
         dial: impl Fn(Arc<Peer>, Lane) -> F,
     ) -> Arc<Peer> {
         let counters = self.counters.lock().entry(id).or_default().clone();
-        let peer = Arc::new(Peer::new(MemberId(id), urls, counters));
+        let peer = Arc::new(Peer::new(MemberId(id), urls, counters, self.dialer.callback_requester()));
         let tasks = [Lane::Data, Lane::Urgent].map(|lane| self.runtime.spawn(dial(peer.clone(), lane)));
         peer.tasks.lock().extend(tasks);
         peer

@@ -114,7 +114,7 @@ impl PeerConnection {
         url: &str,
         timeouts: PeerTimeouts,
     ) -> Result<PeerConnection, ConnectError> {
-        PeerConnection::open_by(dialer, url, DialRoute::LastGood.or_callback(url), timeouts).await
+        PeerConnection::open_by(dialer, url, DialRoute::LastGood.or_callback(dialer, url), timeouts).await
     }
 
     pub(crate) async fn open_by(

@@ -6,7 +6,10 @@
 //! Holds     a member that announces https is reached over TLS or not at all.
 //! Never     looks at the data, or tries again.
 
-use super::{callback::CallbackRequester, silence::SilenceTimer};
+use super::{
+    callback::{CallbackRequester, CallbackTables},
+    silence::SilenceTimer,
+};
 use cairn_client::{Dialer, Endpoint, Io, race::connect_resolved};
 use cairn_host::{
     dns::{resolve, resolve_peer},
@@ -40,6 +43,7 @@ use tokio::{
 pub struct PeerDialer {
     /// `None` if no trusted CAs are configured.
     pub tls: Option<Arc<DialTls>>,
+    callbacks: Arc<CallbackTables>,
 }
 
 /// Lets a client of etcd's API connect in the same way.
@@ -64,7 +68,7 @@ impl PartialEq for PeerDialer {
 
 impl fmt::Debug for PeerDialer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Reach").field("tls", &self.tls.as_ref().map(|tls| tls.settings())).finish()
+        f.debug_struct("PeerDialer").field("tls", &self.tls.as_ref().map(|tls| tls.settings())).finish()
     }
 }
 
@@ -86,8 +90,8 @@ pub(crate) enum DialRoute {
 
 impl DialRoute {
     /// Takes callbacks instead if Raft's connections to this URL have needed them.
-    pub(super) fn or_callback(self, url: &str) -> DialRoute {
-        CallbackRequester::for_url(url).map_or(self, DialRoute::Callback)
+    pub(super) fn or_callback(self, dialer: &PeerDialer, url: &str) -> DialRoute {
+        dialer.callbacks.requester_for(url).map_or(self, DialRoute::Callback)
     }
 
     #[allow(clippy::disallowed_methods, reason = "it connects to resolved addresses")]
@@ -136,6 +140,22 @@ pub enum ConnectError {
 }
 
 impl PeerDialer {
+    pub fn new(tls: Option<Arc<DialTls>>) -> PeerDialer {
+        PeerDialer { tls, callbacks: Arc::default() }
+    }
+
+    pub(crate) fn callback_requester(&self) -> CallbackRequester {
+        self.callbacks.new_requester()
+    }
+
+    /// Takes an accepted connection that this dialer, or a clone, has requested of a peer. The caller limits the time.
+    ///
+    /// # Errors
+    /// If no dial waits for it.
+    pub async fn accept_callback(&self, socket: TcpStream) -> io::Result<()> {
+        self.callbacks.accept(socket).await
+    }
+
     /// Connects to a member. `protocol` is the name of the protocol that the TLS handshake asks for.
     ///
     /// # Errors

@@ -150,7 +150,7 @@ impl Upstream {
     ) -> Result<Upstream, ConnectError> {
         let call_window_bytes = call_window_bytes(round_trip);
         let open = |stream_bytes| {
-            let route = DialRoute::LastGood.or_callback(url);
+            let route = DialRoute::LastGood.or_callback(dialer, url);
             PeerConnection::open_with_windows(
                 dialer,
                 url,

@@ -79,7 +79,7 @@ async fn send(
 ) -> Result<PeerResponse, ConnectError> {
     // An old address may belong to another member by now, which refuses only a request that names its receiver.
     let route = if request.headers().contains_key(TO) { DialRoute::LastGood } else { DialRoute::Lookup };
-    let socket = dialer.open(url, route.or_callback(url), "http/1.1").await?;
+    let socket = dialer.open(url, route.or_callback(dialer, url), "http/1.1").await?;
     let PeerSocket { stream, authority, tls_failure } = socket;
     let host = HeaderValue::try_from(authority).map_err(io::Error::other)?;
     request.headers_mut().insert(header::HOST, host);
