@@ -1,8 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! How long a member that starts waits before it asks for votes (`--initial-election-tick-advance`, RT-2).
-//!
-//! Owns      the ticks that are skipped once there is another member to vote.
-//! Never     starts an election: the rest of the wait is as random as ever.
+//! Shortens the first wait of a member that starts (`--initial-election-tick-advance`, RT-2). The rest of the wait stays
+//! random.
 
 use crate::{handle::Member, state::shared::SharedState};
 use cairn_core::replica::Input;

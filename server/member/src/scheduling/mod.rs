@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Decides when work may run: queues, permits and pacing.
-//!
-//! Owns      the bounds on concurrent work, and fairness between clients.
-//! Never     knows a member, or does the work that it schedules.
+//! Decides when work may run: queues, permits and pacing. None of them knows a member.
 
 pub(crate) mod address_limiter;
 pub(crate) mod admission;

@@ -1,9 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The facts that a member knows about itself and about its cluster.
-//!
-//! Owns      their translation into the messages of `cairn-insight`.
-//! Holds     names and keys leave with their hidden characters escaped.
-//! Never     asks a peer, or knows the load: `cairn::insight` adds both.
+//! The facts that a member knows about itself and its cluster. Names and keys have their hidden characters escaped.
 
 use super::registry_facts;
 use crate::{

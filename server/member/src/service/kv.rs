@@ -1,9 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Reads, writes and transactions of clients.
 //!
-//! Owns      the path of a KV request through the member: quota, check of its form, Raft log or view, response.
-//! Holds     the checks come in etcd's order: first the quota, then the form of the request (PUT-2, AUTH-10).
-//! Never     reads the store: `reads` does, where a long read holds up no other work.
+//! The checks come in etcd's order: first the quota, then the form of the request (PUT-2, AUTH-10).
 
 use crate::{
     handle::Member,

@@ -1,10 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Leases as clients use them.
+//! Leases as clients use them. The lessor measures their time, and `raft/apply.rs` proposes their expiry.
 //!
-//! Owns      the path of a Lease request through the member.
-//! Holds     a request about a lease that has run out is answered only after the end of the lease was applied
-//!           (LEASE-13).
-//! Never     measures time: the lessor does.
+//! A request about a lease that has run out is answered only after the end of the lease was applied (LEASE-13).
 
 use crate::{handle::Member, service::reads::ReadCost};
 use bytes::Bytes;

@@ -1,9 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `cairnpb.Limits`: sets, removes and lists the limits of users and prefixes.
-//!
-//! Owns      the path of a change through the member, and the entries that drive the first count of a prefix.
-//! Holds     a change that cannot succeed puts nothing into the Raft log.
-//! Never     checks a write against the limits: the state does, when it applies it.
+//! `cairnpb.Limits`: sets, removes and lists the limits of users and prefixes. The state enforces them when it applies a
+//! write.
 
 use crate::handle::Member;
 use cairn_core::{

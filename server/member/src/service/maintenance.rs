@@ -1,9 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Alarms, hashes, defragmentations and erasures.
-//!
-//! Owns      the path of these requests through the member.
-//! Holds     a client raises only an alarm that a member could raise, or the fence of a migration.
-//! Never     changes a membership.
 
 use crate::{
     handle::Member,

@@ -10,7 +10,7 @@
 
 use crate::{
     handle::Member,
-    peer::client::{hashes::other_members, members, progress::is_left_behind},
+    peer::client::{hashes::other_members, health::is_left_behind, members},
     raft::outcome::PendingWrite,
     state::{NodeStatus, ReplicaMessage},
     types::wall_s,

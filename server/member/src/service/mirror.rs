@@ -1,9 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `cairnpb.Mirror/Step`: takes the steps of a live migration.
-//!
-//! Owns      the path of a step through the member, and the status in its response.
-//! Holds     steps that bring keys count against the quota like any write.
-//! Never     validates a step: the state does, when it applies it.
+//! `cairnpb.Mirror/Step`: takes the steps of a live migration. The state validates a step when it applies it.
 
 use crate::handle::Member;
 use cairn_core::{

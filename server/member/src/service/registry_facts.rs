@@ -1,9 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The facts that follow from the registry and from the limits.
-//!
-//! Owns      their translation into the messages of `cairn-insight`.
-//! Holds     names leave with their hidden characters escaped.
-//! Never     asks a peer.
+//! The facts that follow from the registry and from the limits. Names have their hidden characters escaped.
 
 use crate::{
     handle::Member, settings::cluster::table::ClusterSetting, state::shared::SharedState, types::printable,

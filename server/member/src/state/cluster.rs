@@ -9,7 +9,6 @@ use super::{
     raft::RaftStatus,
     removed::{NodeStatus, RemovalLog},
     routing::Routing,
-    version::{STORAGE_VERSION_SINCE, StorageVersion},
 };
 use crate::{
     peer::{table::Peers, transport::headers::PeerIdentity},
@@ -26,7 +25,7 @@ use std::{
         atomic::{AtomicU64, Ordering},
     },
 };
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tracing::info;
 
 pub(crate) struct ClusterState {
@@ -181,4 +180,26 @@ fn revocations_digest(registry: &Registry) -> u64 {
     let authorities = registry.authority.iter().flat_map(|authority| &authority.dropped);
     let digest = keys.chain(authorities).fold(Sha256::new(), Sha256::chain_update).finalize();
     u64::from_le_bytes(*digest.first_chunk().expect("a digest has 32 bytes"))
+}
+
+/// Stores of earlier versions do not record their version (VE-4).
+pub(super) const STORAGE_VERSION_SINCE: Version = Version::new(3, 6);
+
+/// What a member knows about versions in addition to what is applied.
+#[derive(Default)]
+pub(crate) struct StorageVersion {
+    storage: Mutex<Option<Version>>,
+    /// The cluster's version or its downgrade changed.
+    pub changed: Notify,
+}
+
+impl StorageVersion {
+    /// Returns the version that the store is ready for.
+    pub(crate) fn storage(&self) -> Option<Version> {
+        *self.storage.lock()
+    }
+
+    pub(crate) fn set_storage(&self, version: Version) {
+        *self.storage.lock() = Some(version);
+    }
 }

@@ -1,19 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The clients whose compactions are under way.
-//!
-//! Owns      their addresses, for the log line about each compaction.
-//! Holds     an address is forgotten when its call ends.
-//! Never     compacts.
+//! The addresses of the clients whose compactions are under way, for the log line about each.
 
 use parking_lot::{Mutex, MutexGuard};
-use std::{collections::BTreeMap, panic::RefUnwindSafe, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 /// The addresses of the clients whose compactions are under way, by revision.
 #[derive(Default)]
 pub(crate) struct CompactionClients(Mutex<BTreeMap<i64, Arc<str>>>);
-
-// The released `CompactionGuard` had this from the standard library's lock.
-impl RefUnwindSafe for CompactionClients {}
 
 impl CompactionClients {
     /// Remembers which client requests a compaction, until the guard is dropped.

@@ -5,11 +5,12 @@
 //! Holds     the first failure is the reason for the end, and no request is answered as done after it.
 //! Never     waits for a thread: `Member::join` does.
 
-use super::{cluster::ClusterState, damage::StoreDamage, queues::ThreadQueues};
+use super::{cluster::ClusterState, queues::ThreadQueues};
 use crate::{
     scheduling::admission::AdmissionQueue,
     types::observer::{EndReason, FailureKind, MemberFailure},
 };
+use cairn_engine::Error;
 use std::{
     sync::{
         Arc, OnceLock,
@@ -117,5 +118,27 @@ impl Lifecycle {
             }
             notified.await;
         }
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct StoreDamage {
+    newest: watch::Sender<Option<Error>>,
+    /// The alarm CORRUPT of this member is for this corruption, and not for data that differ.
+    pub has_raised_alarm: AtomicBool,
+}
+
+impl StoreDamage {
+    pub(crate) fn report(&self, error: Error) {
+        self.newest.send_replace(Some(error));
+    }
+
+    pub(crate) fn is_known(&self) -> bool {
+        self.newest.borrow().is_some()
+    }
+
+    /// Returns a receiver that sees a change for each report.
+    pub(crate) fn reports(&self) -> watch::Receiver<Option<Error>> {
+        self.newest.subscribe()
     }
 }

@@ -10,7 +10,7 @@
 
 use crate::{
     handle::Member,
-    peer::client::{disk_space::peers_with_space, hashes::other_members},
+    peer::client::{hashes::other_members, health::peers_with_space},
     settings::options::MemberOptions,
     state::ClusterState,
 };

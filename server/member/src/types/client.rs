@@ -1,11 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The client that a request comes from.
-//!
-//! Owns      the ways in which a caller identifies itself.
-//! Holds     the debug output of a token does not show it.
-//! Never     checks an identity: `Authorizer` does.
+//! The client of a request, and how clients are authenticated.
 
+use crate::settings::flags::default_of;
 use cairn_core::admission::ClientId;
+use cairn_host::security::jwt::JwtConfig;
 use std::sync::Arc;
 
 /// How the sender of a request identifies itself.
@@ -50,4 +48,37 @@ pub(crate) struct ClientContext {
     pub caller: Caller,
     /// Names the queues in which its writes and long reads wait.
     pub id: ClientId,
+}
+
+/// How the member makes tokens.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum TokenKind {
+    /// Random letters, which the members remember (AU-25).
+    Simple,
+    /// Signed tokens, which no member has to remember (AU-26).
+    Jwt(JwtConfig),
+    /// The member makes no tokens (AU-29).
+    None,
+}
+
+/// The settings of authentication.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct AuthConfig {
+    pub tokens: TokenKind,
+    pub token_ttl_ms: u64,
+    pub bcrypt_cost: u32,
+    /// Watchers and keep-alives end when their user loses the right that they began with (WATCH-13).
+    pub revoke_watches: bool,
+}
+
+impl Default for AuthConfig {
+    /// Returns etcd's defaults, except for `revoke_watches`.
+    fn default() -> AuthConfig {
+        AuthConfig {
+            tokens: TokenKind::Simple,
+            token_ttl_ms: default_of::<u64>("auth-token-ttl") * 1000,
+            bcrypt_cost: default_of("bcrypt-cost"),
+            revoke_watches: default_of("auth-revoke-watches"),
+        }
+    }
 }

@@ -1,10 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Plain data that several layers share.
-//!
-//! Owns      types without locks, tasks or files.
-//! Never     imports another module of this crate, except `flags` for defaults.
+//! Plain data that several folders share, without locks, tasks or files.
 
-mod auth;
 mod client;
 mod clock;
 mod comparison;
@@ -15,8 +11,7 @@ mod reports;
 pub mod stages;
 pub(crate) mod start_error;
 
-pub use auth::{AuthConfig, TokenKind};
-pub use client::Caller;
+pub use client::{AuthConfig, Caller, TokenKind};
 pub(crate) use client::{ClientContext, Token};
 pub(crate) use clock::{MemberClock, wall_s};
 pub use comparison::{AtStart, CompareConfig};

@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What this member says and accepts in a handshake.
-//!
-//! Owns      its hello, its welcome, and the limit on the frames that follow them.
-//! Never     reads from a connection.
 
 use crate::{
     peer::transport::wire::{Hello, Welcome},

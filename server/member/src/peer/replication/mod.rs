@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The tasks that carry Raft messages and snapshots between members.
-//!
-//! Owns      the outgoing streams, both ends of a snapshot, and the repair of a corrupt store.
-//! Never     serves a client, or routes a request of the peer port.
+//! The tasks that carry Raft messages and snapshots between members, and that repair a corrupt store.
 
 pub mod callbacks;
 pub mod dial;

@@ -1,9 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Serves the paths below `/members` of the peer port.
-//!
-//! Owns      the requests for promotions and hashes.
-//! Holds     bodies are bounded.
-//! Never     decides about a membership.
+//! Serves the requests for promotions and hashes, below `/members` of the peer port.
 
 use super::{callers::CallerKind, slices};
 use crate::{

@@ -1,13 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The peer port: serves the requests of other members.
-//!
-//! Owns      the routes of that port.
-//! Holds     a caller is admitted before its request is served.
-//! Never     is used by another layer: they call peers through `transport` and `peer_client`.
+//! The peer port, which serves the requests of other members. A caller is admitted before its request is served.
 
 mod accept;
 pub(crate) mod callers;
-pub mod disk_space;
 pub(crate) mod forwarded;
 pub mod leases;
 pub mod members;
@@ -17,10 +12,7 @@ mod unknown_callers;
 use crate::{
     handle::Member,
     peer::{
-        client::{
-            disk_space::DISK_SPACE,
-            progress::{PROGRESS, progress_text},
-        },
+        client::health::{DISK_SPACE, PROGRESS, progress_text, space_text},
         transport::http::reply,
     },
 };
@@ -56,7 +48,9 @@ pub async fn serve_from(
     }
     match callers::admit(shared, is_certified, request.headers()) {
         Ok(_) if leases::is_ours(path) => leases::serve(member, request).await,
-        Ok(_) if path == DISK_SPACE => disk_space::serve(member),
+        Ok(_) if path == DISK_SPACE => {
+            reply(StatusCode::OK, space_text(shared.disk.space.shortage().borrow().is_some()))
+        }
         Ok(_) if path == PROGRESS => reply(StatusCode::OK, progress_text(shared.raft.health())),
         Ok(caller_kind) => members::serve_to(member, caller_kind, request).await,
         Err(rejection) => {

@@ -1,9 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Serves a peer's request for the hash of a slice.
-//!
-//! Owns      the check of the request, and the status codes of its response.
-//! Holds     only a caller that names itself as a member gets an answer.
-//! Never     compares hashes: `cairn_core::divergence` does.
+//! Serves a peer's request for the hash of a slice. Only a caller that names itself as a member gets a response.
 
 use super::callers::CallerKind;
 use crate::{

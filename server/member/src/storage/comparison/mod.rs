@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Detects members whose data differ.
-//!
-//! Owns      the check at the start, and the three comparisons that a leader runs side by side.
-//! Never     repairs data.
+//! Detects members whose data differ: at the start, and by three comparisons that a leader runs side by side.
 
 mod checker;
 mod rounds;
