@@ -241,6 +241,7 @@ impl Member {
     }
 
     async fn join(&self) {
+        assert!(self.shared.life.is_ended(), "the threads of a member run until it has ended");
         let threads = std::mem::take(&mut *self.shared.threads.lock());
         let join = move || threads.into_iter().for_each(|t| t.join().expect("a thread catches its panics"));
         tokio::task::spawn_blocking(join).await.expect("joining does not panic");

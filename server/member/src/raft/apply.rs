@@ -322,6 +322,10 @@ impl StateStage {
             since = now;
             self.shared.observer.request_applied(kind, succeeded, took.as_secs_f64());
         })?;
+        // The replica publishes the commit index before it queues the entries up to it.
+        let committed = self.shared.raft.committed.load(Ordering::Acquire);
+        let applied = self.state.last_applied().index.0;
+        assert!(applied <= committed, "applied {applied} passes committed {committed}");
         let before = self.shared.cluster.view();
         self.follow_cluster(&outcome);
         if outcome.auth_changed {

@@ -14,6 +14,22 @@
 //! | state | applies committed entries, revokes leases, begins purges | holds Raft or the WAL back |
 //! | checkpointer | folds the overlay, purges, prepares and releases WAL segments, scrubs | holds up other threads |
 //! | catchup | reads the history for watchers that lag | holds the hub's lock while it reads |
+//!
+//! Each step relies on what the one before it guarantees.
+//!
+//! - The **proposer** assumes a validated request. It hands the replica each request at most once, with an id that is
+//!   not 0, and only with a permit of admission if a client waits for it.
+//! - The **replica** assumes that a peer's message is from the member that it names. It releases committed entries in
+//!   order, each once, and only after they are durable here. It publishes the commit index before the entries up to it.
+//!   Neither that index nor the term goes back while the member runs.
+//! - The **log** assumes that a request for a sync follows the append that it is for. It reports a batch only after a
+//!   sync that covers it, and writes nothing after a failure.
+//! - The **state** assumes those entries, so `applied <= committed`. It publishes the view and the applied index before
+//!   any answer, event or read that depends on them.
+//! - The **checkpointer** assumes that applied entries are durable in the WAL. It releases only entries that a durable
+//!   checkpoint has, so the store and the WAL together always have every applied entry.
+//! - A **snapshot** or a **repair** assumes nothing about the bytes that arrive: they are verified, and a fault in them
+//!   is an error. The store is replaced only after the member has ended, and its threads have been joined.
 
 pub(crate) mod apply;
 pub(crate) mod first_election;

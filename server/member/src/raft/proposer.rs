@@ -207,6 +207,7 @@ impl Proposer {
         by: Option<Identity>,
         (id, data): (u64, Bytes),
     ) -> Result<ApplyResult, RpcError> {
+        assert_ne!(id, 0, "every proposal draws its id");
         let started = Instant::now();
         let deadline = started + self.options.request_timeout();
         if self.may_lack_revocations(client) {
