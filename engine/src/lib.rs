@@ -29,6 +29,7 @@ mod fold;
 pub mod format;
 #[cfg(feature = "sim")]
 #[doc(hidden)]
+#[path = "../testing/fuzz/mod.rs"]
 pub mod fuzz;
 #[doc(hidden)]
 pub mod inspect;
@@ -68,6 +69,7 @@ mod shared;
 mod shrink;
 #[cfg(feature = "sim")]
 #[doc(hidden)]
+#[path = "../testing/sim/mod.rs"]
 pub mod sim;
 mod size;
 #[doc(hidden)]

@@ -11,6 +11,7 @@
 mod bitmap;
 mod extents;
 #[cfg(feature = "sim")]
+#[path = "../../testing/space_fuzz.rs"]
 pub(crate) mod fuzz;
 mod holes;
 mod largest_free;

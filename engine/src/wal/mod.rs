@@ -16,6 +16,7 @@ mod cache;
 pub(crate) mod end;
 mod files;
 #[cfg(feature = "sim")]
+#[path = "../../testing/wal_fuzz.rs"]
 pub mod fuzz;
 mod gap;
 mod index;

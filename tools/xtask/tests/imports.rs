@@ -206,7 +206,9 @@ impl CrateIndex {
                 cursor.skip_item();
                 continue;
             }
-            let is_public = cursor.eat_keyword("pub");
+            let has_visibility = cursor.eat_keyword("pub");
+            let restriction = if has_visibility { cursor.eat_group(Delimiter::Parenthesis) } else { None };
+            let is_public = has_visibility && restriction.is_none();
             if cursor.eat_keyword("mod") {
                 self.scan_module(&mut cursor, scope, &attributes);
             } else if cursor.eat_keyword("use") {
@@ -239,6 +241,8 @@ impl CrateIndex {
             None if dir.join("mod.rs").exists() => dir.join("mod.rs"),
             None => dir.with_extension("rs"),
         };
+        // The submodules of a `mod.rs` lie beside it, wherever a `#[path]` has put it.
+        let dir = if file.ends_with("mod.rs") { file.with_file_name("") } else { dir };
         self.scan(tokenize(&read(&file)), &Scope { module, file, dir });
     }
 
