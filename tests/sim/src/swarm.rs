@@ -42,7 +42,7 @@ pub enum Action {
     Transfer,
     /// Asks a voter to become the leader.
     Lead,
-    /// Reports that a write of the log hangs.
+    /// Makes a write of the leader's log hang.
     Hang,
     /// Adds, promotes, moves or removes a member.
     Change,

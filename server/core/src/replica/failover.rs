@@ -92,7 +92,7 @@ impl<W, R> Replica<W, R> {
         self.handover = Some(reason);
         if matches!(reason, HandoverReason::EntriesLost | HandoverReason::HungDisk) {
             // A transfer would wait until the other voter has all entries, and Raft gives it up after an election timeout.
-            self.step_down(Some(to), effects);
+            self.step_down(to, effects);
         } else {
             // This member keeps the lead unless the other voter catches up and campaigns.
             self.node.transfer_leader(to);

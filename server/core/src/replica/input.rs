@@ -67,9 +67,6 @@ pub enum Input<W, R> {
     FastForward {
         ticks: usize,
     },
-    /// A write to our own WAL has taken longer than an election timeout. Only hosts on the released API report this:
-    /// the replica compares its disk with the others by itself.
-    LogHangs,
 }
 
 impl<W, R> Replica<W, R> {
@@ -106,7 +103,6 @@ impl<W, R> Replica<W, R> {
             Input::SnapshotReceived { index, term } => self.on_snapshot(LogIndex(index), Term(term), effects),
             Input::Transfer { to } => self.on_transfer(to),
             Input::FastForward { ticks } => self.on_fast_forward(ticks),
-            Input::LogHangs => self.on_log_hangs(effects),
         }
         self.keep_timeout();
         self.note_change();

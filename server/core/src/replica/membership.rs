@@ -110,19 +110,9 @@ impl<W, R> Replica<W, R> {
         }
     }
 
-    /// Gives up the leadership when the disk hangs. Such a leader can commit nothing, and blocks the members that
-    /// could.
-    pub(super) fn on_log_hangs(&mut self, effects: &mut Effects<W, R>) {
-        if self.leads() && !self.alone() {
-            self.step_down(self.best_other_voter(), effects);
-        }
-    }
-
     /// Asks another voter to campaign, and stops leading.
-    pub(super) fn step_down(&mut self, successor: Option<u64>, effects: &mut Effects<W, R>) {
-        if let Some(successor) = successor {
-            self.node.raft.send_timeout_now(successor);
-        }
+    pub(super) fn step_down(&mut self, successor: u64, effects: &mut Effects<W, R>) {
+        self.node.raft.send_timeout_now(successor);
         // A leader's messages do not wait for its own disk, but a follower's would. So they leave before this member
         // becomes a follower.
         self.handle_readies(effects);

@@ -289,6 +289,20 @@ fn a_hung_leader_steps_down_after_three_seconds_even_during_a_transfer() {
 }
 
 #[test]
+fn a_leader_whose_log_hangs_gives_up_and_does_not_campaign_until_it_is_written() {
+    let mut timed = TimedCluster::new(&[HANGS, 0, 0]);
+    timed.has_hung_write = Some(1);
+    timed.run(2_500);
+    assert!(!timed.cluster.leadership(1).leads);
+    assert!(timed.leader().is_some(), "another took over without an election timeout");
+    timed.cluster.cut = vec![(1, 2), (1, 3), (2, 1), (3, 1)];
+    let Leadership { term, leader, .. } = timed.cluster.leadership(1);
+    timed.run(5_000);
+    assert_eq!(timed.cluster.leadership(1).term, term);
+    assert_eq!(timed.cluster.leadership(1).leader, leader, "a campaign would forget the leader");
+}
+
+#[test]
 fn a_transfer_that_fails_lengthens_the_pause_only_once() {
     let mut timed = TimedCluster::new(&[HANGS, 0, 0]);
     timed.loses_transfers = true;

@@ -455,24 +455,6 @@ fn leadership_moves_to_whom_it_is_given() {
     assert!(cluster.leadership(3).leads && !cluster.leadership(1).leads);
 }
 
-#[test]
-fn a_leader_whose_log_hangs_gives_up_and_does_not_campaign_until_it_is_written() {
-    let mut cluster = Cluster::led(3);
-    cluster.member(1).hung = true;
-    cluster.propose(1, "a", false);
-    cluster.settle();
-    cluster.step(1, Input::LogHangs);
-    assert!(!cluster.leadership(1).leads);
-    cluster.settle();
-    assert!(cluster.leadership(2).leads || cluster.leadership(3).leads, "another took over at once");
-    cluster.cut = vec![(1, 2), (1, 3), (2, 1), (3, 1)];
-    let term = cluster.leadership(1).term;
-    for _ in 0..50 {
-        cluster.tick(1);
-    }
-    assert_eq!(cluster.leadership(1).term, term);
-}
-
 // rule: CL-4
 #[test]
 fn a_removed_member_is_told_and_the_rest_go_on() {

@@ -22,7 +22,7 @@ use crate::{
 use cairn_core::{
     Command,
     replica::{
-        CommittedEntry, Effects, Input, Proposal, Replica, ReplicaConfig, bootstrap_entries,
+        CommittedEntry, Effects, HostStatus, Input, Proposal, Replica, ReplicaConfig, bootstrap_entries,
         conf::{ChangeKind, ConfChange},
         log::{EntryKind, RaftLog},
     },
@@ -321,7 +321,11 @@ impl BareCluster {
             }
             1 => {
                 self.now_ms += self.rng.below(60);
-                if self.end_removed(at) { Ok(()) } else { self.take_in(at, Input::Tick) }
+                if self.end_removed(at) {
+                    return Ok(());
+                }
+                self.report_host_status(at);
+                self.take_in(at, Input::Tick)
             }
             2 => {
                 // The replica may hear late of a sync. Entries appended after that sync are not durable yet.
@@ -344,11 +348,9 @@ impl BareCluster {
                 self.crash(at);
                 Ok(())
             }
-            9 if self.rng.one_in(3) => {
-                if self.rng.one_in(2) {
-                    self.peers[at].hung_until_ms = self.now_ms + HANG_MS;
-                }
-                self.step(at, Input::LogHangs)
+            9 if self.rng.one_in(4) => {
+                self.peers[at].hung_until_ms = self.now_ms + HANG_MS;
+                Ok(())
             }
             9 => {
                 let to = self.peers[self.rng.index(self.peers.len())].id;
@@ -423,6 +425,15 @@ impl BareCluster {
         self.peers[at].replica = None;
         self.peers[at].gone = true;
         self.network.forget(at);
+    }
+
+    /// Reports a write that has hung for an election timeout, as the daemon does before each tick.
+    fn report_host_status(&mut self, at: usize) {
+        let peer = &mut self.peers[at];
+        let left_ms = peer.hung_until_ms.saturating_sub(self.now_ms);
+        let has_hung_write = left_ms > 0 && HANG_MS - left_ms >= ELECTION_TICKS as u64 * TICK_MS;
+        let status = Input::HostStatus(HostStatus { has_hung_write, ..HostStatus::default() });
+        peer.replica.as_mut().expect("it runs").handle_input(self.now_ms, status, &mut peer.effects);
     }
 
     /// Processes an input now, or later in one turn with the next input of the same replica.

@@ -103,6 +103,7 @@ impl BareCluster {
                 if self.peers[at].replica.is_none() {
                     self.boot(at)?;
                 }
+                self.report_host_status(at);
                 self.step(at, Input::Tick)?;
             }
             for _ in 0..4 {

@@ -33,6 +33,7 @@ impl World {
         self.quiet_since_ms = self.now_ms;
         for host in &mut self.hosts {
             host.paused_until_ms = 0;
+            host.hang_ms = 0..0;
         }
         let boots_max = self.hosts.iter().map(|host| host.boots).max().unwrap_or_default() + BOOTS_MAX;
         for round in 1..=ROUNDS {

@@ -9,13 +9,13 @@ use super::{StepError, World, broken, clients::ExpectedReply, forced::LogBounds,
 use crate::{
     net::InFlight,
     node::{ApplyRound, Node},
-    swarm::{Action, CrashMoment, InitialSize},
+    swarm::{CrashMoment, InitialSize},
 };
 use cairn_core::{
     ClusterId, EntryId, LogIndex, MemberId, Term,
     boot::{BootConfig, BootError, StartMode},
     replica::{
-        Input,
+        HostStatus, Input,
         message::{MessageKind, PeerMessage},
     },
 };
@@ -24,12 +24,13 @@ use cairn_engine::{
     sim::{Fault, SimVfs},
 };
 use cairn_mvcc::PurgeProgress;
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
+use std::{collections::BTreeMap, ops::Range, path::PathBuf, sync::Arc};
 
 pub(super) const DIR: &str = "/data/member";
 pub(super) const WAL_DIR: &str = "/data/member/wal";
 const TOKEN: &str = "sim";
 const TICK_MS: u64 = 100;
+const ELECTION_MS: u64 = 10 * TICK_MS;
 
 /// The machine of one member.
 pub(super) struct Host {
@@ -61,6 +62,8 @@ pub(super) struct Host {
     /// The newest entry that the member ever applied.
     pub applied: u64,
     pub paused_until_ms: u64,
+    /// During this time, a write of the WAL hangs.
+    pub hang_ms: Range<u64>,
     /// How many milliseconds its clock counts in a hundred.
     pub rate: u64,
     /// The last durable index of its log when it went down.
@@ -106,6 +109,7 @@ impl Host {
             is_left: false,
             applied: 0,
             paused_until_ms: 0,
+            hang_ms: 0..0,
             rate: 100,
             durable: 0,
             size: 0,
@@ -156,7 +160,7 @@ impl World {
             start: host.start.clone(),
             force_new_cluster: host.is_forced,
             heartbeat_ms: TICK_MS,
-            election_ms: 10 * TICK_MS,
+            election_ms: ELECTION_MS,
             pre_vote: true,
             lease_checkpoints: true,
             seed: self.rng.next_u64(),
@@ -208,6 +212,7 @@ impl World {
         if let Some(node) = self.hosts[at].node.take() {
             self.hosts[at].durable = node.wal.durable().last_index;
         }
+        self.hosts[at].hang_ms = 0..0;
         self.close_streams(at);
         self.unread.retain(|unread| unread.at != at);
         let before = self.ops.len();
@@ -281,16 +286,29 @@ impl World {
         self.note(format_args!("member {at}: {fault:?} at call {nth}"));
     }
 
-    /// Asks a voter to become the leader, or reports that the log hangs.
-    pub(super) fn disturb(&mut self, at: usize, action: Action) {
-        let to = self.hosts[self.rng.index(self.hosts.len())].node.as_ref().map(|node| node.id);
-        let input = match (action, to) {
-            (Action::Lead, Some(to)) => Input::Transfer { to },
-            (Action::Hang, _) => Input::LogHangs,
-            _ => return,
-        };
-        self.note(format_args!("member {at} is told: {action:?}"));
-        self.node(at).push_input(input);
+    /// Asks a voter to become the leader.
+    pub(super) fn transfer_leadership(&mut self, at: usize) {
+        let successor = self.rng.index(self.hosts.len());
+        let Some(to) = self.hosts[successor].node.as_ref().map(|node| node.id) else { return };
+        self.note(format_args!("member {at} is told to hand over to member {successor}"));
+        self.node(at).push_input(Input::Transfer { to });
+    }
+
+    /// Makes the WAL of a leader hang: for a time that it may outlast, or for so long that it must hand over.
+    pub(super) fn hang_log(&mut self, at: usize) {
+        if !self.node(at).leadership.leads {
+            return;
+        }
+        let for_ms = [1_500, 6_000][self.rng.index(2)];
+        self.hosts[at].hang_ms = self.now_ms..self.now_ms + for_ms;
+        self.note(format_args!("the log of member {at} hangs for {for_ms} ms"));
+    }
+
+    /// Reports a write that has hung for an election timeout, as the daemon does before each tick.
+    fn report_host_status(&mut self, at: usize) {
+        let hang_ms = &self.hosts[at].hang_ms;
+        let has_hung_write = (hang_ms.start + ELECTION_MS..hang_ms.end).contains(&self.now_ms);
+        self.node(at).push_input(Input::HostStatus(HostStatus { has_hung_write, ..HostStatus::default() }));
     }
 
     // ---- the threads ----
@@ -305,6 +323,7 @@ impl World {
                 self.end_removed(at);
                 return Ok(());
             }
+            self.report_host_status(at);
         }
         let end = |node: &Node| (node.wal.last_index(), node.wal.term(node.wal.last_index()));
         let (last, term) = end(self.node(at));
@@ -359,6 +378,9 @@ impl World {
     }
 
     pub(super) fn sync(&mut self, at: usize) -> Result<(), StepError> {
+        if self.hosts[at].hang_ms.contains(&self.now_ms) {
+            return Ok(());
+        }
         let has_space = self.node(at).sync()?;
         if !has_space {
             self.note(format_args!("member {at}: no room for the log"));

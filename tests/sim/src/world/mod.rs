@@ -450,8 +450,12 @@ impl World {
                 Ok(())
             }
             Action::Transfer => self.transfer(at),
-            Action::Lead | Action::Hang => {
-                self.disturb(at, action);
+            Action::Lead => {
+                self.transfer_leadership(at);
+                Ok(())
+            }
+            Action::Hang => {
+                self.hang_log(at);
                 Ok(())
             }
             Action::Fault => {
