@@ -61,10 +61,10 @@ impl Host {
 
     /// Makes a step and the syncs that it asks for. Returns the messages for the other member.
     fn step(&mut self, input: Input<(), ()>) -> Vec<PeerMessage> {
-        self.replica.step(0, input, &mut self.effects);
+        self.replica.handle_and_settle(0, input, &mut self.effects);
         while std::mem::take(&mut self.effects.sync) {
             self.wal.sync().expect("memory");
-            self.replica.step(0, Input::Durable { batch: u64::MAX }, &mut self.effects);
+            self.replica.handle_and_settle(0, Input::Durable { batch: u64::MAX }, &mut self.effects);
         }
         assert!(self.effects.failed.is_none(), "{:?}", self.effects.failed);
         std::mem::take(&mut self.effects.messages)

@@ -71,14 +71,14 @@ fn run_before(disk: &SimVfs) {
 /// Applies the committed entries, and performs the replica's effects, until nothing is left to do.
 fn settle(member: &mut BootedMember<(), ()>) -> Result<(), String> {
     let mut effects = Effects::default();
-    member.replica.step(0, Input::Applied { index: 0 }, &mut effects);
+    member.replica.handle_and_settle(0, Input::Applied { index: 0 }, &mut effects);
     for _ in 0..20 {
         if let Some(why) = effects.failed.take() {
             return Err(why.to_string());
         }
         if std::mem::take(&mut effects.sync) {
             let batch = member.wal.sync().map_err(|error| error.to_string())?.batch_no.0;
-            member.replica.step(0, Input::Durable { batch }, &mut effects);
+            member.replica.handle_and_settle(0, Input::Durable { batch }, &mut effects);
         }
         let committed = std::mem::take(&mut effects.committed);
         let Some(last) = committed.last().map(|committed| committed.entry.index) else {
@@ -87,9 +87,9 @@ fn settle(member: &mut BootedMember<(), ()>) -> Result<(), String> {
         let mut outcome = BatchOutcome::default();
         member.state.apply(0, committed, &mut outcome, |_, _| ()).map_err(|error| error.to_string())?;
         for (index, change) in outcome.conf {
-            member.replica.step(0, Input::ConfApplied { index, change }, &mut effects);
+            member.replica.handle_and_settle(0, Input::ConfApplied { index, change }, &mut effects);
         }
-        member.replica.step(0, Input::Applied { index: last }, &mut effects);
+        member.replica.handle_and_settle(0, Input::Applied { index: last }, &mut effects);
     }
     Ok(())
 }

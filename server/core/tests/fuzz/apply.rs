@@ -24,7 +24,8 @@ use pb::request_op::Request;
 /// The most entries in one input.
 const ENTRIES_MAX: usize = 32;
 
-pub const ENTRIES: Target = Target { name: "apply-entries", run, fix: |_| {}, samples, anchors: spread };
+pub(crate) const ENTRIES: Target =
+    Target { name: "apply-entries", run, fix: |_| {}, samples, anchors: spread };
 
 fn run(input: &[u8]) -> bool {
     let mut program = Program::new(input);

@@ -16,7 +16,8 @@ use cairn_proto::{
 };
 use std::collections::BTreeMap;
 
-pub const STORE: Target = Target { name: "auth-store", run, fix: |_| {}, samples, anchors: super::spread };
+pub(crate) const STORE: Target =
+    Target { name: "auth-store", run, fix: |_| {}, samples, anchors: super::spread };
 
 const STEPS_MAX: usize = 60;
 /// This byte chooses a stored record instead of a change.

@@ -9,7 +9,8 @@ use cairn_core::lessor::{KeepAlive, Lessor, MAX_TTL_S, StoredLease};
 use cairn_engine::fuzz::Target;
 use std::collections::BTreeMap;
 
-pub const LESSOR: Target = Target { name: "lessor-model", run, fix: |_| {}, samples, anchors: super::spread };
+pub(crate) const LESSOR: Target =
+    Target { name: "lessor-model", run, fix: |_| {}, samples, anchors: super::spread };
 
 const STEPS_MAX: usize = 300;
 const MIN_TTL_S: i64 = 2;

@@ -117,7 +117,7 @@ fn request<M: Message + Default + PartialEq + std::fmt::Debug>(bytes: &[u8], che
 }
 
 /// The first byte chooses the request, and the rest are its bytes.
-pub const REQUEST: Target = Target {
+pub(crate) const REQUEST: Target = Target {
     name: "request-message",
     run: |input| {
         let Some((which, bytes)) = input.split_first() else { return false };
@@ -146,13 +146,13 @@ fn is_named(full: &str, name: &str) -> bool {
 }
 
 /// Checks that every request in the table of methods is a target.
-pub fn check_table() {
+pub(crate) fn check_table() {
     for method in methods::ALL {
         assert!(REQUESTS.iter().any(|(name, _)| is_named(method.request, name)), "{}", method.request);
     }
 }
 
-pub const TXN: Target =
+pub(crate) const TXN: Target =
     Target { name: "txn-tree", run: txn, fix: |_| {}, samples: txns, anchors: super::spread };
 
 fn txn(input: &[u8]) -> bool {

@@ -20,11 +20,11 @@ use cairn_mvcc::InspectedStore;
 use cairn_proto::{etcdserverpb as pb, mvccpb::KeyValue};
 use prost::Message;
 
-pub const DATABASE: Target =
+pub(crate) const DATABASE: Target =
     Target { name: "etcd-database", run: load, fix: |_| {}, samples: databases, anchors: used };
-pub const LOG: Target =
+pub(crate) const LOG: Target =
     Target { name: "etcd-log", run: read_log, fix: fix_log, samples: logs, anchors: used };
-pub const STEPS: Target =
+pub(crate) const STEPS: Target =
     Target { name: "mirror-steps", run: mirror, fix: |_| {}, samples: steps, anchors: used };
 
 /// Returns the offsets of the parts that are not blank.

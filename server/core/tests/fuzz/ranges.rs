@@ -14,7 +14,7 @@ use cairn_core::{
 use cairn_engine::{fuzz::Target, sim::SplitMix};
 use cairn_proto::authpb::{Permission, permission::Type};
 
-pub const GRANTED: Target = Target {
+pub(crate) const GRANTED: Target = Target {
     name: "granted-ranges",
     run: granted,
     fix: |_| {},
@@ -22,7 +22,7 @@ pub const GRANTED: Target = Target {
     anchors: super::spread,
 };
 
-pub const WATCHED: Target = Target {
+pub(crate) const WATCHED: Target = Target {
     name: "watched-ranges",
     run: watched,
     fix: |_| {},

@@ -24,7 +24,7 @@ use std::{
 
 const MIN_TTL_S: i64 = 2;
 
-pub struct World {
+pub(crate) struct World {
     db: Db,
     state: State,
     /// The number of applied requests that were not refused.
@@ -33,7 +33,7 @@ pub struct World {
 
 /// Everything that entries determine.
 #[derive(PartialEq, Debug)]
-pub struct Whole {
+pub(crate) struct Whole {
     applied: EntryId,
     cluster: ClusterView,
     revision: i64,
@@ -42,7 +42,7 @@ pub struct Whole {
 }
 
 impl World {
-    pub fn new() -> World {
+    pub(crate) fn new() -> World {
         let mut options = Options::default();
         options.vfs = Arc::new(SimVfs::new());
         options.map_reserve = 1 << 20;
@@ -52,7 +52,7 @@ impl World {
     }
 
     /// Applies entries in one batch. Returns false if no version can apply one of them.
-    pub fn apply(&mut self, entries: &[(EntryKind, Bytes)]) -> bool {
+    pub(crate) fn apply(&mut self, entries: &[(EntryKind, Bytes)]) -> bool {
         let first = self.state.last_applied().index.0 + 1;
         let entry = |(index, (kind, data)): (u64, &(EntryKind, Bytes))| CommittedEntry {
             entry: LogEntry { index, term: 1, kind: *kind, data: data.clone() },
@@ -67,7 +67,7 @@ impl World {
         }
     }
 
-    pub fn whole(&self) -> Whole {
+    pub(crate) fn whole(&self) -> Whole {
         let reader = self.state.reader();
         let all = reader.range(&RangeOp::new(KeyRange::all())).expect("it is read");
         let trees = [SmallTree::Lease, SmallTree::Alarm, SmallTree::Member, SmallTree::Auth, SmallTree::Meta];
@@ -81,17 +81,17 @@ impl World {
     }
 
     /// Returns the revision and the pairs.
-    pub fn pairs(&self) -> (i64, Vec<Bytes>) {
+    pub(crate) fn pairs(&self) -> (i64, Vec<Bytes>) {
         let all = self.state.reader().range(&RangeOp::new(KeyRange::all())).expect("it is read");
         (all.revision, all.kvs)
     }
 
-    pub fn into_db(self) -> Db {
+    pub(crate) fn into_db(self) -> Db {
         self.db
     }
 
     /// Returns the same world as another run of the member finds it.
-    pub fn reopened(self) -> World {
+    pub(crate) fn reopened(self) -> World {
         let applied = self.state.last_applied();
         drop(self.state);
         let state = open(&self.db, applied);

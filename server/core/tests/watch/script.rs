@@ -20,7 +20,7 @@ use prost::Message;
 use std::{collections::BTreeMap, fmt::Write, sync::Arc};
 
 /// A store that keeps everything, with a compact revision.
-pub struct Store {
+pub(crate) struct Store {
     revisions: Vec<Arc<RevisionEvents>>,
     compacted: i64,
     live: BTreeMap<Bytes, mvccpb::KeyValue>,
@@ -34,7 +34,7 @@ impl Store {
     }
 
     /// Applies the words `put k v` and `del k` as one revision.
-    pub fn apply(&mut self, words: &[&str]) -> Arc<RevisionEvents> {
+    pub(crate) fn apply(&mut self, words: &[&str]) -> Arc<RevisionEvents> {
         let main = self.now() + 1;
         let mut events = Vec::new();
         let mut words = words.iter();
@@ -118,7 +118,7 @@ impl History for Store {
     }
 }
 
-pub struct World {
+pub(crate) struct World {
     pub store: Store,
     pub hub: Hub,
     streams: BTreeMap<String, (StreamId, Arc<Outbox>)>,
@@ -130,7 +130,7 @@ pub struct World {
 }
 
 impl World {
-    pub fn new(options: HubOptions) -> World {
+    pub(crate) fn new(options: HubOptions) -> World {
         let store =
             Store { revisions: Vec::new(), compacted: -1, live: BTreeMap::new(), places: BTreeMap::new() };
         let hub = Hub::new(store.now(), options.clone());
@@ -138,7 +138,7 @@ impl World {
     }
 
     /// Returns the outboxes of all streams, sorted by their names.
-    pub fn outboxes(&self) -> impl Iterator<Item = &Outbox> {
+    pub(crate) fn outboxes(&self) -> impl Iterator<Item = &Outbox> {
         self.streams.values().map(|(_, outbox)| &**outbox)
     }
 
@@ -151,7 +151,7 @@ impl World {
         opened
     }
 
-    pub fn run(&mut self, line: &str, out: &mut String) {
+    pub(crate) fn run(&mut self, line: &str, out: &mut String) {
         let words: Vec<&str> = line.split_whitespace().collect();
         match words[..] {
             ["put" | "del", ..] => {
@@ -340,7 +340,7 @@ fn print_event(bytes: &Bytes) -> String {
     out
 }
 
-pub fn check_with(options: HubOptions, script: &str, expected: Expect) {
+pub(crate) fn check_with(options: HubOptions, script: &str, expected: Expect) {
     let mut world = World::new(options);
     let mut out = String::new();
     for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
@@ -349,6 +349,6 @@ pub fn check_with(options: HubOptions, script: &str, expected: Expect) {
     expected.assert_eq(&out);
 }
 
-pub fn check(script: &str, expected: Expect) {
+pub(crate) fn check(script: &str, expected: Expect) {
     check_with(HubOptions::default(), script, expected);
 }
