@@ -13,6 +13,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 /// The most messages on their way. Beyond this, the oldest are lost.
 const FLIGHTS_MAX: usize = 4_000;
+const RELIABLE: NetworkOptions = NetworkOptions { lost: 0, doubled: 0, reordered: false, tells: true };
 
 /// A message on its way between two members, which are given by their places.
 pub struct InFlight {
@@ -32,6 +33,11 @@ pub struct Network {
 impl Network {
     pub fn new(options: NetworkOptions) -> Network {
         Network { options, flights: VecDeque::new(), cut: BTreeSet::new() }
+    }
+
+    /// Makes a network that loses messages only on cut links.
+    pub fn reliable() -> Network {
+        Network::new(RELIABLE)
     }
 
     /// Sends a message, which may be lost. Returns the message if it cannot leave and the sender learns of that.
@@ -119,15 +125,20 @@ impl Network {
         what
     }
 
+    /// Cuts these links, each in one direction, and restores all others.
+    pub fn cut_only(&mut self, links: impl Iterator<Item = (usize, usize)>) {
+        self.cut = links.collect();
+    }
+
     /// Cuts all links between the members that are inside and the others.
     pub fn separate(&mut self, members: usize, is_inside: impl Fn(usize) -> bool) {
         let pairs = (0..members).flat_map(|a| (0..members).map(move |b| (a, b)));
-        self.cut = pairs.filter(|(a, b)| is_inside(*a) != is_inside(*b)).collect();
+        self.cut_only(pairs.filter(|(a, b)| is_inside(*a) != is_inside(*b)));
     }
 
     /// Removes all faults.
     pub fn heal(&mut self) {
         self.cut.clear();
-        self.options = NetworkOptions { lost: 0, doubled: 0, reordered: false, tells: true };
+        self.options = RELIABLE;
     }
 }

@@ -6,22 +6,14 @@
 
 use super::*;
 
-impl Cluster {
-    /// Takes the messages that a member has sent. They arrive only with [`Cluster::deliver`].
-    fn take_sent(&mut self, id: u64) -> Vec<PeerMessage> {
-        self.work(id);
-        std::mem::take(&mut self.member(id).effects.messages)
-    }
+/// Lets a member work, and takes the messages that it has sent.
+fn work_and_take_sent(cluster: &mut Cluster, id: u64) -> Vec<PeerMessage> {
+    cluster.work(id);
+    cluster.take_sent(id)
+}
 
-    fn deliver(&mut self, messages: Vec<PeerMessage>) {
-        for message in messages {
-            self.step(message.to, Input::Received(Box::new(message)));
-        }
-    }
-
-    fn served_reads(&mut self, id: u64) -> Vec<u32> {
-        self.member(id).reads.iter().map(|(_, read)| *read).collect()
-    }
+fn served_reads(cluster: &Cluster, id: u64) -> Vec<u32> {
+    cluster.members[&id].reads.iter().map(|(_, read)| *read).collect()
 }
 
 // rule: RT-3
@@ -30,24 +22,24 @@ fn a_late_response_serves_the_reads_that_began_before_its_request_and_no_others(
     let mut cluster = Cluster::led(3);
     cluster.tick(1);
     cluster.step(3, Input::Read(vec![1]));
-    let first = cluster.take_sent(3);
+    let first = work_and_take_sent(&mut cluster, 3);
     cluster.now_ms += 600;
     cluster.step(3, Input::Tick);
-    let repeated = cluster.take_sent(3);
+    let repeated = work_and_take_sent(&mut cluster, 3);
     assert_eq!(Vec::from_iter(repeated.iter().map(PeerMessage::kind)), [Some(MessageKind::ReadIndex)]);
     cluster.step(3, Input::Read(vec![2]));
-    cluster.take_sent(3);
+    work_and_take_sent(&mut cluster, 3);
 
     cluster.deliver(first);
     cluster.settle();
-    assert_eq!(cluster.served_reads(3), [1]);
+    assert_eq!(served_reads(&cluster, 3), [1]);
     cluster.deliver(repeated);
     cluster.settle();
-    assert_eq!(cluster.served_reads(3), [1], "the second read began after both requests");
+    assert_eq!(served_reads(&cluster, 3), [1], "the second read began after both requests");
 
     cluster.step(3, Input::Read(vec![3]));
     cluster.settle();
-    assert_eq!(cluster.served_reads(3), [1, 2, 3], "a later request makes up for a lost one");
+    assert_eq!(served_reads(&cluster, 3), [1, 2, 3], "a later request makes up for a lost one");
 }
 
 // rule: RT-3
@@ -59,7 +51,7 @@ fn reads_that_found_no_free_round_begin_one_with_the_next_response() {
         cluster.step(3, Input::Read(vec![read]));
     }
     cluster.settle();
-    assert_eq!(cluster.served_reads(3), Vec::from_iter(0..10), "without a tick");
+    assert_eq!(served_reads(&cluster, 3), Vec::from_iter(0..10), "without a tick");
 }
 
 // rule: RT-3
@@ -69,24 +61,21 @@ fn a_read_before_the_first_commit_of_a_leader_is_served_with_that_commit() {
     cluster.tick(1);
     cluster.step(1, Input::Transfer { to: 2 });
     for from in [1, 2, 3] {
-        let sent = cluster.take_sent(from);
+        let sent = work_and_take_sent(&mut cluster, from);
         cluster.deliver(sent);
     }
     assert!(cluster.leadership(2).leads);
     cluster.step(2, Input::Read(vec![1]));
     cluster.settle();
-    assert_eq!(cluster.served_reads(2), [1], "without a tick");
+    assert_eq!(served_reads(&cluster, 2), [1], "without a tick");
 }
 
 // rule: LIMIT-12
 #[test]
 fn a_learner_forgets_a_silent_leader_and_knows_it_again_with_its_next_heartbeat() {
     let mut cluster = Cluster::led(1);
-    let data = change(ChangeKind::AddLearner, 2).encode();
-    let proposal =
-        Proposal { id: 77, kind: EntryKind::ConfChangeV2, leader_only: false, data, carried: "add" };
-    cluster.step(1, Input::Propose(vec![proposal]));
-    cluster.start(2, Arc::default(), 0, Vec::new());
+    cluster.propose_change(1, &change_of(ChangeKind::AddLearner, 2, 77), "add");
+    cluster.start(2, MemLog::default(), AppliedState::default());
     for _ in 0..30 {
         cluster.tick(1);
         cluster.tick(2);
@@ -111,12 +100,12 @@ const LARGE_BYTES: usize = 1_500_000;
 fn with_lagging_follower(entries: u64) -> Cluster {
     let mut cluster = Cluster::led(3);
     cluster.tick(1);
-    cluster.cut = vec![(1, 2)];
+    cluster.cut([(1, 2)]);
     for id in 1..=entries {
         cluster.step(1, Input::Propose(vec![timing::put(id, LARGE_BYTES)]));
         cluster.settle();
     }
-    cluster.cut.clear();
+    cluster.heal();
     cluster.step(1, Input::Unreachable { peer: 2 });
     cluster
 }
@@ -127,7 +116,7 @@ fn tick_beside_slow_link(cluster: &mut Cluster, link: &mut Vec<PeerMessage>, tic
     for _ in 0..ticks {
         cluster.step(1, Input::Tick);
         for from in [1, 2, 3, 1] {
-            let sent = cluster.take_sent(from).into_iter();
+            let sent = work_and_take_sent(cluster, from).into_iter();
             let (slow, fast): (Vec<_>, Vec<_>) = sent.partition(|m| m.to == 2 && !m.is_urgent());
             entries += slow.iter().map(|append| append.entries.len()).sum::<usize>();
             link.extend(slow);

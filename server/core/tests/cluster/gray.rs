@@ -6,23 +6,14 @@
 //! Never     ends a fault to let a test pass.
 
 use super::*;
-use cairn_core;
 use cairn_core::replica::{Health, HostStatus};
 use cairn_engine::random::draw;
+use cairn_sim::bare::{log::Disk, peer::TICK_MS};
 use raft::eraftpb::MessageType;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 const STEP_MS: u64 = 10;
-const TICK_MS: u64 = 100;
 const HANGS: u64 = u64::MAX / 2;
-
-#[derive(Default)]
-struct Disk {
-    sync_ms: u64,
-    synced_batch: u64,
-    /// The batch and the start of the sync that is under way.
-    running: Option<(u64, u64)>,
-}
 
 struct TimedCluster {
     cluster: Cluster,
@@ -54,8 +45,9 @@ impl TimedCluster {
         cluster.tick(1);
         let mut disks = BTreeMap::new();
         for ((id, member), &sync_ms) in cluster.members.iter_mut().zip(sync_ms) {
-            member.hung = true;
-            disks.insert(*id, Disk { sync_ms, synced_batch: member.log.batches(), running: None });
+            // Only its timed disk syncs from now on.
+            member.hung_until_ms = u64::MAX;
+            disks.insert(*id, Disk::new(sync_ms));
         }
         TimedCluster {
             cluster,
@@ -89,27 +81,21 @@ impl TimedCluster {
         self.cluster
             .members
             .values()
-            .map(|member| member.replica.committed())
+            .map(|member| member.replica().committed())
             .max()
             .expect("there are members")
     }
 
     fn health(&self, id: u64) -> Health {
-        self.cluster.members[&id].replica.health()
-    }
-
-    fn input(&mut self, id: u64, input: cairn_core::Input<&'static str, u32>) {
-        let now_ms = self.cluster.now_ms;
-        let member = self.cluster.member(id);
-        member.replica.handle_and_settle(now_ms, input, &mut member.effects);
+        self.cluster.members[&id].replica().health()
     }
 
     fn set_sync_ms(&mut self, id: u64, sync_ms: u64) {
-        self.disks.get_mut(&id).expect("each member has one").sync_ms = sync_ms;
+        self.disks.get_mut(&id).expect("each member has one").retime(sync_ms);
     }
 
     fn report_leader_gone(&mut self, id: u64) {
-        self.input(id, cairn_core::Input::PeerGone { peer: 1, round_trip_ms: 0 });
+        self.cluster.step(id, Input::PeerGone { peer: 1, round_trip_ms: 0 });
     }
 
     /// Runs with 20 writes a second at the leader. Returns how many entries were committed.
@@ -145,33 +131,25 @@ impl TimedCluster {
             awaits_checkpoint,
             tick_ms: self.reported_tick_ms,
         };
-        self.input(id, cairn_core::Input::HostStatus(status));
+        self.cluster.step(id, Input::HostStatus(status));
         if (now_ms + 3 * id * STEP_MS).is_multiple_of(TICK_MS) {
             self.cluster.step(id, Input::Tick);
         }
         let disk = self.disks.get_mut(&id).expect("each member has one");
-        let appended = self.cluster.member(id).log.batches();
-        if appended > disk.synced_batch {
-            let (batch, began_ms) = *disk.running.get_or_insert((appended, now_ms));
-            if now_ms >= began_ms + disk.sync_ms {
-                disk.running = None;
-                disk.synced_batch = batch;
-                self.cluster.step(id, Input::Durable { batch });
-            }
+        if let Some(batch) = disk.advance(&self.cluster.members[&id].log, now_ms) {
+            self.cluster.step(id, Input::Durable { batch });
         }
         if !self.stuck.contains(&id) {
             self.cluster.work(id);
         }
-        for message in std::mem::take(&mut self.cluster.member(id).effects.messages) {
+        let mut sent = self.cluster.take_sent(id);
+        sent.retain(|message| {
             let is_too_large =
                 [Some(id), Some(message.to)].contains(&self.loses_entries) && !message.entries.is_empty();
-            let is_cut = self.cluster.cut.contains(&(id, message.to));
             let is_lost_transfer = self.loses_transfers && message.kind == MessageType::MsgTimeoutNow as i32;
-            let is_lost = is_too_large || is_cut || is_lost_transfer;
-            if !is_lost && self.cluster.members.contains_key(&message.to) {
-                self.cluster.step(message.to, Input::Received(Box::new(message)));
-            }
-        }
+            !is_too_large && !is_lost_transfer
+        });
+        self.cluster.deliver(sent);
         if self.health(id) != Health::Healthy {
             self.ever_unhealthy.insert(id);
         }
@@ -182,7 +160,7 @@ impl TimedCluster {
 fn a_killed_leader_is_replaced_within_200_ms_whichever_voter_is_behind() {
     for behind in [2, 3] {
         let mut timed = TimedCluster::new(&[0; 3]);
-        timed.cluster.cut = vec![(1, behind)];
+        timed.cluster.cut([(1, behind)]);
         timed.run(200);
         timed.cluster.members.remove(&1);
         timed.report_leader_gone(2);
@@ -195,7 +173,7 @@ fn a_killed_leader_is_replaced_within_200_ms_whichever_voter_is_behind() {
 fn evidence_at_a_minority_deposes_no_leader() {
     let mut timed = TimedCluster::new(&[0; 5]);
     let term = timed.term();
-    timed.cluster.cut = vec![(1, 2), (2, 1), (1, 3), (3, 1)];
+    timed.cluster.cut([(1, 2), (2, 1), (1, 3), (3, 1)]);
     timed.report_leader_gone(2);
     timed.report_leader_gone(3);
     assert!(timed.run(900) >= 17);
@@ -295,7 +273,7 @@ fn a_leader_whose_log_hangs_gives_up_and_does_not_campaign_until_it_is_written()
     timed.run(2_500);
     assert!(!timed.cluster.leadership(1).leads);
     assert!(timed.leader().is_some(), "another took over without an election timeout");
-    timed.cluster.cut = vec![(1, 2), (1, 3), (2, 1), (3, 1)];
+    timed.cluster.cut([(1, 2), (1, 3), (2, 1), (3, 1)]);
     let Leadership { term, leader, .. } = timed.cluster.leadership(1);
     timed.run(5_000);
     assert_eq!(timed.cluster.leadership(1).term, term);
@@ -371,15 +349,15 @@ fn entries_beyond_32_mib_wait_in_the_log_until_the_host_applies_again() {
         let data = Command::Put(put).encode(id);
         let proposal = Proposal { id, kind: EntryKind::Normal, leader_only: false, data, carried: "put" };
         cluster.step(1, Input::Propose(vec![proposal]));
-        let batch = cluster.member(1).log.batches();
-        cluster.step(1, Input::Durable { batch });
+        cluster.sync(1);
     }
-    assert_eq!(cluster.member(1).replica.committed(), first + WRITES - 1);
+    assert_eq!(cluster.member(1).replica().committed(), first + WRITES - 1);
     assert_eq!(cluster.member(1).effects.committed.len(), 32);
 
     cluster.work(1);
     cluster.work(1);
     let applied = &cluster.members[&1].applied[first as usize - 1..];
+    let applied = Vec::from_iter(applied.iter().map(|applied| (applied.entry.index, applied.carried)));
     assert_eq!(applied, Vec::from_iter((first..first + WRITES).map(|index| (index, Some("put")))));
 }
 
@@ -397,7 +375,7 @@ fn a_member_that_applies_nothing_campaigns_without_reading_its_backlog() {
         timed.run(STEP_MS);
     }
     timed.run(200);
-    assert_eq!(timed.cluster.member(2).replica.committed(), timed.cluster.last(1));
+    assert_eq!(timed.cluster.member(2).replica().committed(), timed.cluster.last(1));
 
     let read_before = timed.cluster.member(2).log.entries_read();
     for _ in 0..100 {
@@ -414,7 +392,7 @@ fn a_minority_that_hears_each_other_is_not_isolated() {
     let mut timed = TimedCluster::new(&[0; 5]);
     timed.run(500);
     let links = (1..=3).flat_map(|other| [(4, other), (5, other)]);
-    timed.cluster.cut = links.flat_map(|(from, to)| [(from, to), (to, from)]).collect();
+    timed.cluster.cut(links.flat_map(|(from, to)| [(from, to), (to, from)]));
     timed.run(2_200);
     for _ in 0..100 {
         timed.run(100);
@@ -427,7 +405,7 @@ fn a_partitioned_member_knows_it_after_an_election_timeout() {
     for alone in [1, 2] {
         let mut timed = TimedCluster::new(&[0; 3]);
         timed.run(500);
-        timed.cluster.cut = (1..=3).flat_map(|other| [(alone, other), (other, alone)]).collect();
+        timed.cluster.cut((1..=3).flat_map(|other| [(alone, other), (other, alone)]));
         for (ms, health) in [
             (800, Health::Healthy),
             (400, Health::Disconnected),
@@ -465,7 +443,7 @@ fn a_leader_whose_links_are_blocked_hands_over_after_two_election_timeouts() {
         timed.loses_entries = Some(1);
         timed.run(1_500);
         for &peer in blocked_peers {
-            timed.input(1, cairn_core::Input::LinkBlocked { peer });
+            timed.cluster.step(1, Input::LinkBlocked { peer });
         }
         assert_eq!((timed.run(300), timed.leader()), (0, Some(1)));
         assert_eq!(timed.run(800) > 0, hands_over, "with {blocked_peers:?} blocked");
@@ -491,12 +469,12 @@ fn a_voter_whose_log_is_longer_than_the_successors_wins_without_an_election_time
         timed.run(2_000);
         // The leader does not learn that one follower has more entries, and that one is a poor successor.
         timed.loses_entries = Some(behind);
-        timed.cluster.cut = vec![(ahead, 1)];
+        timed.cluster.cut([(ahead, 1)]);
         timed.run(100);
         timed.loses_entries = Some(1);
-        timed.cluster.cut.clear();
+        timed.cluster.heal();
         timed.run(1_400);
-        timed.input(ahead, cairn_core::Input::LinkBlocked { peer: 1 });
+        timed.cluster.step(ahead, Input::LinkBlocked { peer: 1 });
         [2, 3].into_iter().for_each(|peer| timed.cluster.step(1, Input::Unreachable { peer }));
         let term = timed.term();
         assert!(timed.run(1_000) > 0, "member {behind} is behind");
@@ -589,10 +567,10 @@ fn the_leader_of_an_idle_cluster_leaves_if_its_apply_waits_for_a_checkpoint() {
 fn a_leader_that_a_quorum_cannot_send_writes_to_leaves() {
     let mut timed = TimedCluster::new(&[0; 3]);
     timed.run(2_000);
-    timed.input(2, cairn_core::Input::LinkBlocked { peer: 1 });
+    timed.cluster.step(2, Input::LinkBlocked { peer: 1 });
     timed.run(1_000);
     assert_eq!((timed.leader(), timed.health(2)), (Some(1), Health::EntriesMissing));
-    timed.input(3, cairn_core::Input::LinkBlocked { peer: 1 });
+    timed.cluster.step(3, Input::LinkBlocked { peer: 1 });
     timed.run(700);
     assert!(timed.leader().is_some_and(|leader| leader != 1));
     assert_eq!([2, 3].map(|id| timed.health(id)), [Health::Healthy; 2]);
@@ -602,12 +580,12 @@ fn a_leader_that_a_quorum_cannot_send_writes_to_leaves() {
 fn a_leader_that_was_silent_on_all_connections_is_no_sign_of_a_wrong_mtu() {
     let mut timed = TimedCluster::new(&[0; 3]);
     timed.run(2_000);
-    timed.cluster.cut = vec![(1, 2)];
+    timed.cluster.cut([(1, 2)]);
     timed.run(800);
-    timed.input(2, cairn_core::Input::LinkBlocked { peer: 1 });
-    timed.cluster.cut.clear();
+    timed.cluster.step(2, Input::LinkBlocked { peer: 1 });
+    timed.cluster.heal();
     timed.run(300);
-    timed.input(2, cairn_core::Input::LinkBlocked { peer: 1 });
+    timed.cluster.step(2, Input::LinkBlocked { peer: 1 });
     assert_eq!(timed.health(2), Health::Healthy);
 }
 
@@ -623,7 +601,7 @@ fn a_leader_that_has_lost_entries_is_a_poor_successor_for_five_minutes() {
     let leader = timed.leader().expect("another voter leads");
     for (ms, poor_successors) in [(290_000, vec![1]), (20_000, vec![])] {
         timed.run(ms);
-        assert_eq!(timed.cluster.members[&leader].replica.poor_successors(), poor_successors);
+        assert_eq!(timed.cluster.members[&leader].replica().poor_successors(), poor_successors);
     }
 }
 
@@ -633,7 +611,7 @@ fn the_voter_that_reaches_both_ends_of_a_cut_link_takes_the_lead() {
         let mut timed = TimedCluster::new(&[0; 3]);
         let term = timed.term();
         timed.run(2_000);
-        timed.cluster.cut = vec![(1, cut_off), (cut_off, 1)];
+        timed.cluster.cut([(1, cut_off), (cut_off, 1)]);
         timed.run(2_700);
         assert_eq!(timed.leader(), Some(between));
         timed.ever_unhealthy.clear();
@@ -722,7 +700,7 @@ fn a_hung_leader_gives_way_soon_after_a_missing_voter_returns() {
 fn the_pause_between_handovers_holds_no_hung_leader() {
     let mut timed = TimedCluster::new(&[0; 3]);
     for round in 0..6 {
-        timed.disks.insert(1, Disk { sync_ms: HANGS, ..Disk::default() });
+        timed.disks.insert(1, Disk::new(HANGS));
         timed.run(4_500);
         let next = timed.leader().filter(|leader| *leader != 1).unwrap_or_else(|| panic!("round {round}"));
         timed.disks.insert(1, Disk::default());
@@ -749,12 +727,12 @@ fn the_pause_between_handovers_holds_no_leader_that_applies_nothing() {
 fn a_leader_knows_which_voters_would_lead_badly() {
     let mut timed = TimedCluster::new(&[0, 600, 0, 0, 0, 0, 0]);
     timed.starved.push(3);
-    timed.cluster.cut = vec![(4, 1)];
+    timed.cluster.cut([(4, 1)]);
     timed.run(1_000);
     for _ in 0..20 {
         timed.run(TICK_MS);
         assert_eq!(
-            BTreeSet::from_iter(timed.cluster.members[&1].replica.poor_successors()),
+            BTreeSet::from_iter(timed.cluster.members[&1].replica().poor_successors()),
             [2, 3, 4].into()
         );
     }

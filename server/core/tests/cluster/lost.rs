@@ -16,7 +16,7 @@ const DISCONNECTED: &str = "etcdserver: request timed out, possibly due to conne
 /// Proposes something at member 2. Its message to the leader cannot be sent.
 fn propose_without_connection(cluster: &mut Cluster, what: &'static str) {
     cluster.propose(2, what, false);
-    let sent = std::mem::take(&mut cluster.member(2).effects.messages);
+    let sent = cluster.take_sent(2);
     assert!(!sent.is_empty() && sent.iter().all(|message| message.kind() == Some(MessageKind::Propose)));
     for message in sent {
         cluster.step(2, Input::NotSent(Box::new(message)));
@@ -45,11 +45,11 @@ fn a_proposal_that_never_leaves_is_given_up_when_its_time_is_over() {
         cluster.now_ms += 100;
         cluster.step(1, Input::Tick);
         cluster.step(2, Input::Tick);
-        let sent = std::mem::take(&mut cluster.member(1).effects.messages);
+        let sent = cluster.take_sent(1);
         for message in sent.into_iter().filter(|message| message.to == 2) {
             cluster.step(2, Input::Received(Box::new(message)));
         }
-        for message in std::mem::take(&mut cluster.member(2).effects.messages) {
+        for message in cluster.take_sent(2) {
             if message.kind() == Some(MessageKind::Propose) {
                 cluster.step(2, Input::NotSent(Box::new(message)));
             }
@@ -64,7 +64,7 @@ fn a_proposal_that_never_leaves_is_given_up_when_its_time_is_over() {
 fn a_write_that_was_lost_with_the_leader_is_refused_soon_after_the_next_one_is_known() {
     let mut cluster = Cluster::led(3);
     // The leader appends the entry, but its messages do not arrive.
-    cluster.cut = vec![(1, 2), (1, 3)];
+    cluster.cut([(1, 2), (1, 3)]);
     cluster.propose(2, "lost", false);
     cluster.settle();
     cluster.members.remove(&1);
@@ -88,11 +88,11 @@ fn a_write_that_was_lost_with_the_leader_is_refused_soon_after_the_next_one_is_k
 fn a_write_that_the_next_leader_has_is_answered_and_not_refused() {
     let mut cluster = Cluster::led(3);
     cluster.propose(2, "everybody has it", false);
-    for message in std::mem::take(&mut cluster.member(2).effects.messages) {
+    for message in cluster.take_sent(2) {
         cluster.step(1, Input::Received(Box::new(message)));
     }
     // Both followers have the entries, but do not learn that they are committed.
-    cluster.cut = vec![(2, 1), (3, 1)];
+    cluster.cut([(2, 1), (3, 1)]);
     cluster.settle();
     assert_eq!((cluster.last(2), cluster.last(3)), (cluster.last(1), cluster.last(1)));
     cluster.members.remove(&1);
@@ -108,14 +108,14 @@ fn a_write_that_the_next_leader_has_is_answered_and_not_refused() {
 #[test]
 fn everything_that_a_deposed_leader_appended_is_refused_with_the_first_entry_of_the_next() {
     let mut cluster = Cluster::led(3);
-    cluster.cut = vec![(1, 2), (1, 3), (2, 1), (3, 1)];
+    cluster.cut([(1, 2), (1, 3), (2, 1), (3, 1)]);
     let writes = ["first", "second", "third", "fourth", "fifth"];
     for what in writes {
         cluster.propose(1, what, false);
         cluster.settle();
     }
     cluster.elect(2);
-    cluster.cut.clear();
+    cluster.heal();
     // Without new writes, the log of the next leader is shorter than the log of this member.
     cluster.tick(2);
     cluster.tick(2);
@@ -127,11 +127,11 @@ fn everything_that_a_deposed_leader_appended_is_refused_with_the_first_entry_of_
 #[test]
 fn a_write_that_a_broken_connection_may_have_lost_is_refused_while_the_leader_goes_on() {
     let mut cluster = Cluster::led(3);
-    cluster.cut = vec![(2, 1)];
+    cluster.cut([(2, 1)]);
     cluster.propose(2, "lost on its way", false);
     cluster.settle();
     cluster.step(2, Input::Unreachable { peer: 1 });
-    cluster.cut.clear();
+    cluster.heal();
     for _ in 0..TICKS_MAX {
         cluster.tick(1);
         cluster.tick(2);

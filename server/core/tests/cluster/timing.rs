@@ -5,45 +5,23 @@
 //! Never     needs a disk.
 
 use super::*;
-use cairn_core::replica::log::Promise;
-
-const ELECTION_TICKS: u64 = 10;
+use cairn_core::replica::ReplicaConfig;
+use cairn_sim::bare::peer::{ELECTION_TICKS, Peer};
 
 /// Returns the ticks until a member that receives nothing campaigns.
 fn ticks_to_campaign(seed: u64, passed_over: usize) -> u64 {
-    let founders: Vec<_> = (1..=3).map(|id| change(ChangeKind::AddVoter, id)).collect();
-    let (entries, promise) = bootstrap_entries(&founders);
-    let log = Arc::new(MemLog::default());
-    log.append(&entries, Some(promise)).expect("memory");
-    let mut replica: Replica<(), ()> =
-        Replica::new(config(seed, 3, vec![1, 2, 3], promise), log).expect("it fits");
-    let mut effects = Effects::default();
-    replica.step(0, Input::Applied { index: 3 }, &mut effects);
-    replica.step(0, Input::FastForward { ticks: passed_over }, &mut effects);
+    let mut member: Peer<&'static str, u32> = Peer::founder(1, 3);
+    let config = ReplicaConfig { seed, applied: 3, voters: vec![1, 2, 3], ..member.config() };
+    member.boot(config).expect("it fits");
+    member.step(0, Input::Applied { index: 3 });
+    member.step(0, Input::FastForward { ticks: passed_over });
     for tick in 1..1_000 {
-        replica.step(0, Input::Tick, &mut effects);
-        if effects.messages.iter().any(|message| message.kind == MessageKind::PreVote as i32) {
+        member.step(0, Input::Tick);
+        if member.effects.messages.iter().any(|message| message.kind == MessageKind::PreVote as i32) {
             return tick;
         }
     }
     panic!("it never campaigns");
-}
-
-fn config(seed: u64, applied: u64, voters: Vec<u64>, promise: Promise) -> ReplicaConfig {
-    ReplicaConfig {
-        id: 1,
-        election_ticks: ELECTION_TICKS as usize,
-        heartbeat_ticks: 1,
-        pre_vote: true,
-        staggered: true,
-        seed,
-        boot_nonce: seed,
-        request_timeout_ms: 7_000,
-        applied,
-        voters,
-        learners: Vec::new(),
-        promise,
-    }
 }
 
 // rule: RT-1
@@ -59,7 +37,7 @@ fn an_election_waits_for_one_to_two_timeouts_and_a_leader_without_a_quorum_gives
 
     let mut cluster = Cluster::led(3);
     cluster.tick(1);
-    cluster.cut = vec![(2, 1), (3, 1)];
+    cluster.cut([(2, 1), (3, 1)]);
     let lost = (1..).take(100).find(|_| {
         cluster.tick(1);
         !cluster.leadership(1).leads
@@ -77,7 +55,7 @@ fn who_asks(n: u64, also_lost: u64) -> Vec<(u64, u64)> {
     for tick in 1..2 * ELECTION_TICKS {
         for id in (2..=n).filter(|id| *id != also_lost) {
             cluster.step(id, Input::Tick);
-            let sent = std::mem::take(&mut cluster.member(id).effects.messages);
+            let sent = cluster.take_sent(id);
             let asks = sent.iter().any(|message| message.kind == MessageKind::PreVote as i32);
             if asks && requested.iter().all(|(known, _)| *known != id) {
                 requested.push((id, tick));
@@ -122,32 +100,32 @@ fn what_comes_together_is_one_append_and_one_message_to_each_peer() {
     let mut cluster = Cluster::led(3);
     cluster.tick(1);
     let (log, last) = (cluster.member(1).log.clone(), cluster.last(1));
-    let (batches, now_ms) = (log.batches(), cluster.now_ms);
+    let (batches, now_ms) = (log.newest_batch(), cluster.now_ms);
     let leader = cluster.member(1);
     for id in 1..=5 {
         let proposals = Input::Propose(vec![put(id, 1)]);
-        leader.replica.take_in(now_ms, proposals, &mut leader.effects);
+        leader.take_in(now_ms, proposals);
     }
-    assert_eq!((log.batches(), leader.effects.messages.len()), (batches, 0), "nothing before its end");
-    leader.replica.settle(now_ms, &mut leader.effects);
-    assert_eq!(log.batches(), batches + 1);
+    assert_eq!((log.newest_batch(), leader.effects.messages.len()), (batches, 0), "nothing before its end");
+    leader.settle(now_ms);
+    assert_eq!(log.newest_batch(), batches + 1);
     let sent = std::mem::take(&mut leader.effects.messages);
     let told: Vec<_> = sent.iter().map(|m| (m.to, m.index, m.entries.len())).collect();
     assert_eq!(told, [(2, last, 5), (3, last, 5)]);
 
     // A follower that processes several messages in one turn syncs once, and acknowledges them together.
     let follower = cluster.member(2);
-    let batches = follower.log.batches();
+    let batches = follower.log.newest_batch();
     for at in 0..5 {
         let PeerMessage { index, ref entries, .. } = sent[0];
         let entries = vec![entries[at].clone()];
         let index = index + at as u64;
         let log_term = sent[0].log_term;
         let part = PeerMessage { index, entries, log_term, ..sent[0].clone() };
-        follower.replica.take_in(now_ms, Input::Received(Box::new(part)), &mut follower.effects);
+        follower.take_in(now_ms, Input::Received(Box::new(part)));
     }
-    follower.replica.settle(now_ms, &mut follower.effects);
-    assert_eq!(follower.log.batches(), batches + 1);
+    follower.settle(now_ms);
+    assert_eq!(follower.log.newest_batch(), batches + 1);
     assert!(follower.effects.messages.is_empty(), "nothing is durable yet");
     cluster.work(2);
     let responses = &cluster.member(2).effects.messages;
@@ -157,7 +135,7 @@ fn what_comes_together_is_one_append_and_one_message_to_each_peer() {
 /// Returns the appends with entries from member 1 to member 2.
 fn appends(cluster: &mut Cluster) -> Vec<PeerMessage> {
     cluster.work(1);
-    let sent = std::mem::take(&mut cluster.member(1).effects.messages);
+    let sent = cluster.take_sent(1);
     let is_append =
         |m: &PeerMessage| m.to == 2 && m.kind == MessageKind::Append as i32 && !m.entries.is_empty();
     sent.into_iter().filter(is_append).collect()
@@ -177,8 +155,8 @@ pub(super) fn put(id: u64, bytes: usize) -> Proposal<&'static str> {
 fn propose(cluster: &mut Cluster, id: u64, bytes: usize) {
     cluster.step(1, Input::Propose(vec![put(id, bytes)]));
     let leader = cluster.member(1);
-    if let Some(due_ms) = leader.replica.due_ms() {
-        leader.replica.settle(due_ms, &mut leader.effects);
+    if let Some(due_ms) = leader.replica().due_ms() {
+        leader.settle(due_ms);
         cluster.now_ms = due_ms;
     }
 }
@@ -200,21 +178,20 @@ fn what_is_proposed_while_entries_are_on_their_way_goes_out_with_the_news_of_the
     let of_a_peer = PeerMessage { kind, to: 1, from: 3, entries, ..Default::default() };
     cluster.step(1, Input::Received(Box::new(of_a_peer)));
     assert!(appends(&mut cluster).is_empty(), "it may be committed any moment");
-    assert_eq!((cluster.last(1), cluster.member(1).replica.proposals()), (last + 1, 3));
+    assert_eq!((cluster.last(1), cluster.member(1).replica().proposals()), (last + 1, 3));
 
     cluster.step(2, Input::Received(Box::new(first[0].clone())));
     cluster.work(2);
-    for response in std::mem::take(&mut cluster.member(2).effects.messages) {
-        cluster.step(1, Input::Received(Box::new(response)));
-    }
+    let responses = cluster.take_sent(2);
+    cluster.deliver(responses);
     let both = appends(&mut cluster);
     let told: Vec<_> = both.iter().map(|m| (m.commit, m.entries.len())).collect();
     assert_eq!(told, [(last + 1, 3)]);
-    assert_eq!(cluster.member(1).replica.due_ms(), None);
+    assert_eq!(cluster.member(1).replica().due_ms(), None);
 
     // No answer arrives.
     ask(&mut cluster, 5);
-    let due_ms = cluster.member(1).replica.due_ms().expect("it waits");
+    let due_ms = cluster.member(1).replica().due_ms().expect("it waits");
     assert_eq!(due_ms, cluster.now_ms + 2);
     cluster.step(1, Input::Applied { index: 0 });
     assert!(appends(&mut cluster).is_empty());
@@ -229,18 +206,18 @@ fn what_is_asked_while_the_lead_is_handed_over_waits_for_the_end_of_that() {
     for done in [true, false] {
         let mut cluster = Cluster::led(3);
         cluster.tick(1);
-        cluster.cut = vec![(1, 2)];
+        cluster.cut([(1, 2)]);
         cluster.propose(1, "before", false);
         cluster.settle();
         if done {
             // Member 2 gets the missing entry, so the transfer can finish.
-            cluster.cut.clear();
+            cluster.heal();
         }
         cluster.step(1, Input::Transfer { to: 2 });
         cluster.propose(1, "here", false);
         cluster.propose(1, "end of a lease", true);
         cluster.propose(3, "through a follower", false);
-        assert_eq!(cluster.member(1).replica.due_ms(), None, "time alone changes nothing");
+        assert_eq!(cluster.member(1).replica().due_ms(), None, "time alone changes nothing");
         cluster.settle();
         let leader = if done { 2 } else { 1 };
         for _ in 0..12 {
@@ -264,7 +241,7 @@ fn what_is_asked_while_the_lead_is_handed_over_waits_for_the_end_of_that() {
 fn what_a_leader_kept_back_goes_to_the_next_one() {
     let mut cluster = Cluster::led(3);
     cluster.tick(1);
-    cluster.cut = vec![(1, 2), (1, 3)];
+    cluster.cut([(1, 2), (1, 3)]);
     cluster.propose(1, "on its way", false);
     cluster.propose(1, "kept back", false);
     cluster.propose(1, "end of a lease", true);
@@ -279,7 +256,7 @@ fn what_a_leader_kept_back_goes_to_the_next_one() {
     cluster.step(1, Input::Received(Box::new(other)));
     cluster.work(1);
     assert_eq!(cluster.leadership(1).leader, 2);
-    let sent = std::mem::take(&mut cluster.member(1).effects.messages);
+    let sent = cluster.take_sent(1);
     let handed = sent.iter().filter(|m| (m.kind, m.to) == (MessageKind::Propose as i32, 2));
     let handed: Vec<_> = handed.map(|m| (m.entries.len(), m.context.len())).collect();
     assert_eq!(handed, [(1, 1), (1, 0)], "the peer's has been handed on before");
@@ -300,12 +277,12 @@ fn at_most_512_appends_are_on_their_way_to_a_follower_and_each_has_at_most_one_m
 
     let mut cluster = Cluster::led(3);
     cluster.tick(1);
-    cluster.cut = vec![(1, 2)];
+    cluster.cut([(1, 2)]);
     for id in 1..=6 {
         propose(&mut cluster, id, 300 << 10);
     }
     cluster.settle();
-    cluster.cut.clear();
+    cluster.heal();
     // The lost appends are sent again, as many at once as fit.
     cluster.step(1, Input::Unreachable { peer: 2 });
     let mut sent = Vec::new();
@@ -313,13 +290,13 @@ fn at_most_512_appends_are_on_their_way_to_a_follower_and_each_has_at_most_one_m
         cluster.now_ms += 100;
         cluster.step(1, Input::Tick);
         cluster.work(1);
-        for message in std::mem::take(&mut cluster.member(1).effects.messages) {
+        for message in cluster.take_sent(1) {
             sent.push(message.clone());
             cluster.step(message.to, Input::Received(Box::new(message)));
         }
         for id in [2, 3] {
             cluster.work(id);
-            for message in std::mem::take(&mut cluster.member(id).effects.messages) {
+            for message in cluster.take_sent(id) {
                 cluster.step(message.to, Input::Received(Box::new(message)));
             }
         }
@@ -334,7 +311,7 @@ fn at_most_512_appends_are_on_their_way_to_a_follower_and_each_has_at_most_one_m
 fn what_is_on_its_way_to_a_follower_that_is_far_behind_is_bounded_and_what_is_new_is_not_cut() {
     let mut cluster = Cluster::led(3);
     cluster.tick(1);
-    cluster.cut = vec![(1, 2)];
+    cluster.cut([(1, 2)]);
     for id in 1..=1_500 {
         propose(&mut cluster, id, 16 << 10);
         if id % 100 == 0 {
@@ -343,19 +320,19 @@ fn what_is_on_its_way_to_a_follower_that_is_far_behind_is_bounded_and_what_is_ne
     }
     cluster.settle();
     cluster.step(1, Input::Unreachable { peer: 2 });
-    cluster.cut.clear();
+    cluster.heal();
     let (mut on_their_way, mut answered) = (0, false);
     // The follower answers one append, but not the following ones.
     for _ in 0..4 {
         cluster.step(1, Input::Tick);
-        for message in std::mem::take(&mut cluster.member(1).effects.messages) {
+        for message in cluster.take_sent(1) {
             if message.to == 2 && !answered {
                 answered = !message.entries.is_empty();
                 cluster.step(2, Input::Received(Box::new(message)));
             }
         }
         cluster.work(2);
-        for message in std::mem::take(&mut cluster.member(2).effects.messages) {
+        for message in cluster.take_sent(2) {
             cluster.step(1, Input::Received(Box::new(message)));
         }
         let sent = cluster.member(1).effects.messages.iter().filter(|m| m.to == 2);
@@ -368,7 +345,7 @@ fn what_is_on_its_way_to_a_follower_that_is_far_behind_is_bounded_and_what_is_ne
     cluster.tick(1);
     let leader = cluster.members.get_mut(&1).expect("it leads");
     let many = (1..=10).map(|id| put(id, 30 << 10)).collect();
-    leader.replica.step(0, Input::Propose(many), &mut leader.effects);
+    leader.step(0, Input::Propose(many));
     let sent = appends(&mut cluster);
     assert_eq!(sent.iter().map(|m| m.entries.len()).collect::<Vec<_>>(), [10]);
 }
@@ -377,12 +354,9 @@ fn what_is_on_its_way_to_a_follower_that_is_far_behind_is_bounded_and_what_is_ne
 #[test]
 fn a_change_of_the_membership_waits_at_its_leader_for_as_long_as_its_caller_does() {
     let mut cluster = Cluster::led(1);
-    cluster.member(1).hung = true;
+    cluster.member(1).hung_until_ms = u64::MAX;
     for (id, learner) in [(5, 2), (6, 3)] {
-        let data = ConfChange { request_id: id, ..change(ChangeKind::AddLearner, learner) }.encode();
-        let kind = EntryKind::ConfChangeV2;
-        let proposal = Proposal { id, kind, leader_only: false, data, carried: "add" };
-        cluster.step(1, Input::Propose(vec![proposal]));
+        cluster.propose_change(1, &change_of(ChangeKind::AddLearner, learner, id), "add");
     }
     // Ten times as long as a read or a write through another member waits.
     for _ in 0..700 {
@@ -391,7 +365,7 @@ fn a_change_of_the_membership_waits_at_its_leader_for_as_long_as_its_caller_does
         cluster.work(1);
     }
     assert!(cluster.member(1).refused.is_empty(), "{:?}", cluster.member(1).refused);
-    cluster.member(1).hung = false;
+    cluster.member(1).hung_until_ms = 0;
     cluster.settle();
     cluster.tick(1);
     assert_eq!(cluster.carried(1), ["add", "add"]);

@@ -8,16 +8,13 @@
 mod apply;
 mod auth;
 #[path = "../../../../tests/src/hostile/describe.rs"]
-#[allow(dead_code)] // what the tests of the daemon ask of it is more
+#[allow(dead_code, unreachable_pub)] // it belongs to a library, of which the tests of the daemon ask more
 mod describe;
 #[path = "../../../etcd/tests/files/etcd_log.rs"]
 mod etcd_log;
 #[path = "../../../../engine/tests/fuzz/harness.rs"]
 mod harness;
 mod leases;
-#[path = "../cluster/memlog.rs"]
-#[allow(dead_code)] // the tests of clusters ask for more
-mod memlog;
 mod messages;
 mod moving;
 #[path = "../../../../engine/tests/fuzz/program.rs"]

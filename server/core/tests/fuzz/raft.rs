@@ -6,27 +6,23 @@
 //!           2. released committed entries are durable, continue the earlier ones, and stay in the log.
 //! Never     judges a message: the replica does.
 
-use super::{
-    memlog::MemLog,
-    program::{Program, push_piece},
-};
+use super::program::{Program, push_piece};
 use bytes::Bytes;
-use cairn_core::{
-    Command,
-    replica::{
-        Effects, Input, Proposal, Replica, ReplicaConfig, ReplicaError, bootstrap_entries,
-        conf::{ChangeKind, ConfChange},
-        log::{EntryKind, RaftLog},
-        message::{MessageKind, PeerMessage},
-    },
-    state::members::Members,
+use cairn_core::replica::{
+    Input, ReplicaError,
+    log::RaftLog,
+    message::{MessageKind, PeerMessage},
 };
 use cairn_engine::fuzz::Target;
-use cairn_proto::{etcdserverpb::CompactionRequest, membershippb};
+use cairn_sim::bare::{
+    peer::{ApplyError, ELECTION_TICKS, Peer, TICK_MS, write_proposal},
+    scripted::ScriptedCluster,
+};
 use prost::Message as _;
-use std::sync::Arc;
+use std::sync::mpsc;
 
-pub const STEP: Target = Target { name: "raft-step", run, fix: |_| {}, samples, anchors: super::spread };
+pub(crate) const STEP: Target =
+    Target { name: "raft-step", run, fix: |_| {}, samples, anchors: super::spread };
 
 /// The most steps in one input.
 const STEPS_MAX: usize = 400;
@@ -34,20 +30,14 @@ const STEPS_MAX: usize = 400;
 const US: u64 = 1;
 const MEMBERS: [u64; 3] = [1, 2, 3];
 
-/// One member without a disk.
+type Cluster = ScriptedCluster<u64, u64>;
+
+/// The member that an input drives.
 struct Member {
-    id: u64,
-    log: Arc<MemLog>,
-    replica: Replica<u64, u64>,
-    effects: Effects<u64, u64>,
-    members: Members,
+    peer: Peer<u64, u64>,
     now_ms: u64,
-    /// The released committed entries, and the newest durable batch of the log.
-    committed: Vec<(u64, u64)>,
-    durable: u64,
-    drawn: u64,
-    /// The steps of this member so far, as a program. Samples are made from this.
-    told: Vec<u8>,
+    /// The number of its proposals and reads.
+    requests: u64,
 }
 
 /// The kinds of steps in a program. 1 is also a message, but its term is changed to the replica's term or one close
@@ -63,141 +53,57 @@ enum Op {
     Read = 6,
 }
 
-fn founders() -> [ConfChange; 3] {
-    MEMBERS.map(|member_id| {
-        let url = format!("http://m{member_id}:1");
-        let raft_attributes = membershippb::RaftAttributes { peer_urls: vec![url], is_learner: false };
-        let member = membershippb::Member {
-            id: member_id,
-            raft_attributes: Some(raft_attributes),
-            ..Default::default()
-        };
-        ConfChange {
-            request_id: 0,
-            kind: ChangeKind::AddVoter,
-            member_id,
-            cluster_id: 5,
-            member: Some(member),
-            learners_max: 1,
-        }
-    })
+/// Returns the proposal that is a member's request with this number.
+fn proposal(member: u64, request: u64) -> Input<u64, u64> {
+    let id = member << 32 | request;
+    Input::Propose(vec![write_proposal(id, id)])
 }
 
 impl Member {
-    fn new(id: u64) -> Member {
-        let log = Arc::new(MemLog::default());
-        let (entries, promise) = bootstrap_entries(&founders());
-        log.append(&entries, Some(promise)).expect("memory");
-        let config = ReplicaConfig {
-            id,
-            election_ticks: 10,
-            heartbeat_ticks: 1,
-            pre_vote: true,
-            staggered: true,
-            seed: id,
-            boot_nonce: id,
-            request_timeout_ms: 7_000,
-            applied: 0,
-            voters: Vec::new(),
-            learners: Vec::new(),
-            promise,
-        };
-        let replica = Replica::new(config, log.clone()).expect("it fits");
-        let mut member = Member {
-            id,
-            log,
-            replica,
-            effects: Effects::default(),
-            members: Members::default(),
-            now_ms: 0,
-            committed: Vec::new(),
-            durable: 0,
-            drawn: 0,
-            told: Vec::new(),
-        };
-        member.step(Input::Applied { index: 0 });
-        member.durable();
-        member.apply();
-        member.durable();
-        member.told.clear();
-        member
+    /// Makes a founder that has applied the founding entries.
+    fn new() -> Member {
+        let mut peer = Peer::founder(US, MEMBERS.len() as u64);
+        peer.start(0);
+        peer.sync(0);
+        peer.apply_released(0).expect("the founding entries are whole");
+        peer.sync(0);
+        Member { peer, now_ms: 0, requests: 0 }
     }
 
     fn step(&mut self, input: Input<u64, u64>) {
-        self.replica.step(self.now_ms, input, &mut self.effects);
+        self.peer.step(self.now_ms, input);
     }
 
     fn tick(&mut self) {
-        self.told.push(Op::Tick as u8);
-        self.now_ms += 100;
+        self.now_ms += TICK_MS;
         self.step(Input::Tick);
     }
 
-    fn durable(&mut self) {
-        self.told.push(Op::Durable as u8);
-        self.durable = self.log.batches();
-        self.effects.sync = false;
-        self.step(Input::Durable { batch: self.durable });
-    }
-
-    /// Applies the released entries. Returns false if no version can apply one of them.
-    fn apply(&mut self) -> bool {
-        self.told.push(Op::Apply as u8);
-        for committed in std::mem::take(&mut self.effects.committed) {
-            let entry = committed.entry;
-            let index = entry.index;
-            let last = self.committed.last().map_or(0, |(index, _)| *index);
-            assert_eq!(index, last + 1, "entries are handed out in order, each once");
-            self.committed.push((index, entry.term));
-            if entry.kind == EntryKind::Normal {
-                self.step(Input::Applied { index });
-                continue;
-            }
-            let Ok(change) = ConfChange::decode(&entry.data) else { return false };
-            let good = self.members.check(&change).is_ok();
-            if good {
-                self.members.apply(&change);
-            }
-            self.step(Input::ConfApplied { index, change: good.then_some(change) });
-        }
-        true
-    }
-
     fn propose(&mut self) {
-        self.told.push(Op::Propose as u8);
-        self.drawn += 1;
-        let id = self.id << 32 | self.drawn;
-        let compaction = CompactionRequest { revision: id as i64, physical: false };
-        let data = Command::Compact(compaction).encode(id);
-        let proposal = Proposal { id, kind: EntryKind::Normal, leader_only: false, data, carried: id };
-        self.step(Input::Propose(vec![proposal]));
+        self.requests += 1;
+        self.step(proposal(US, self.requests));
     }
 
     fn read(&mut self) {
-        self.told.push(Op::Read as u8);
-        self.drawn += 1;
-        self.step(Input::Read(vec![self.drawn]));
-    }
-
-    fn receive(&mut self, message: PeerMessage) {
-        self.told.push(Op::Message as u8);
-        push_piece(&mut self.told, &message.encode_to_vec());
-        self.step(Input::Received(Box::new(message)));
+        self.requests += 1;
+        self.step(Input::Read(vec![self.requests]));
     }
 
     /// Checks the rules that hold after each step.
     fn look(&self) {
-        for (index, term) in &self.committed {
-            assert_eq!(self.log.term(*index), Some(*term), "committed entry {index} is gone from the log");
+        let Peer { log, applied, .. } = &self.peer;
+        for entry in applied.iter().map(|applied| &applied.entry) {
+            let index = entry.index;
+            assert_eq!(log.term(index), Some(entry.term), "committed entry {index} is gone from the log");
         }
-        assert!(self.replica.committed() <= self.log.last_index());
-        let led = self.replica.leadership();
-        assert!(!led.leads || led.leader == self.id, "{led:?}");
+        assert!(self.peer.replica().committed() <= log.last_index());
+        let led = self.peer.replica().leadership();
+        assert!(!led.leads || led.leader == US, "{led:?}");
     }
 }
 
 fn run(input: &[u8]) -> bool {
-    let mut member = Member::new(US);
+    let mut member = Member::new();
     let mut program = Program::new(input);
     let mut taken = 0;
     for _ in 0..STEPS_MAX {
@@ -206,29 +112,30 @@ fn run(input: &[u8]) -> bool {
             0 | 1 => {
                 let Ok(mut message) = PeerMessage::decode(program.piece()) else { continue };
                 if op % 2 == 1 {
-                    near(&mut message, op, member.replica.leadership().term);
+                    near(&mut message, op, member.peer.replica().leadership().term);
                 }
-                let refused = member.effects.misbehaved.len();
-                member.receive(message);
-                taken += usize::from(member.effects.misbehaved.len() == refused);
+                member.step(Input::Received(Box::new(message)));
+                taken += usize::from(member.peer.effects.misbehaved.is_empty());
             }
             2 => member.tick(),
-            3 => member.durable(),
-            4 => {
-                if !member.apply() {
-                    break;
-                }
-            }
+            3 => member.peer.sync(member.now_ms),
+            4 => match member.peer.apply_released(member.now_ms) {
+                Ok(()) => {}
+                // No version can apply this entry, so the member stops.
+                Err(ApplyError::BadChange(_)) => break,
+                Err(error @ ApplyError::OutOfOrder { .. }) => panic!("{error}"),
+            },
             5 => member.propose(),
             6 => member.read(),
             // Enough ticks for an election.
-            _ => (0..10).for_each(|_| member.tick()),
+            _ => (0..ELECTION_TICKS).for_each(|_| member.tick()),
         }
         member.look();
-        member.effects.messages.clear();
-        member.effects.misbehaved.clear();
-        match member.effects.failed.take() {
-            None if member.effects.removed => break,
+        let effects = &mut member.peer.effects;
+        effects.messages.clear();
+        effects.misbehaved.clear();
+        match effects.failed.take() {
+            None if effects.removed => break,
             None => {}
             // After such a message, the replica must stop.
             Some(ReplicaError::EntriesLost { commit, last }) => {
@@ -254,81 +161,55 @@ fn near(message: &mut PeerMessage, op: u8, term: u64) {
     }
 }
 
-/// Lets three members exchange messages until there are no more.
-fn settle(members: &mut [Member; 3]) {
-    for _ in 0..100 {
-        let mut sent = Vec::new();
-        for member in members.iter_mut() {
-            member.durable();
-            assert!(member.apply());
-            sent.append(&mut member.effects.messages);
-        }
-        if sent.is_empty() {
-            return;
-        }
-        for message in sent {
-            members[message.to as usize - 1].receive(message);
-        }
+/// Returns the step of a program that gives the replica this input. It is empty if programs have no such step.
+fn encode_step(input: &Input<u64, u64>) -> Vec<u8> {
+    let op = match input {
+        Input::Received(_) => Op::Message,
+        Input::Tick => Op::Tick,
+        Input::Durable { .. } => Op::Durable,
+        Input::Applied { .. } | Input::ConfApplied { .. } => Op::Apply,
+        Input::Propose(_) => Op::Propose,
+        Input::Read(_) => Op::Read,
+        _ => return Vec::new(),
+    };
+    let mut step = vec![op as u8];
+    if let Input::Received(message) = input {
+        push_piece(&mut step, &message.encode_to_vec());
     }
-    panic!("they never come to rest");
-}
-
-/// Ticks one member until it leads. Ticks the others until they no longer refuse to vote.
-fn elect(members: &mut [Member; 3], id: usize) {
-    for round in 0..60 {
-        if members[id].replica.leadership().leads {
-            return;
-        }
-        members[id].tick();
-        settle(members);
-        for other in (0..3).filter(|other| *other != id && round < 10) {
-            if ![0, id as u64 + 1].contains(&members[other].replica.leadership().leader) {
-                members[other].tick();
-                settle(members);
-            }
-        }
-    }
-    panic!("member {} does not lead", id + 1);
+    step
 }
 
 /// Returns what member 1 experienced as a follower, as a leader, after a transfer of leadership to it, and as a
 /// follower again.
 fn samples() -> Vec<Vec<u8>> {
-    let lives: [fn(&mut [Member; 3]); 4] = [
-        |members| elect(members, 1),
-        |members| elect(members, 0),
-        |members| {
-            elect(members, 2);
-            members[2].step(Input::Transfer { to: US });
-            settle(members);
-        },
-        |members| {
-            elect(members, 0);
-            members[0].step(Input::Transfer { to: 2 });
-            settle(members);
-        },
-    ];
-    let live = |begin: fn(&mut [Member; 3])| {
-        let mut members = MEMBERS.map(Member::new);
-        settle(&mut members);
-        begin(&mut members);
-        for _ in 0..3 {
-            (0..3).for_each(|id| members[id].propose());
-            settle(&mut members);
-            (0..3).for_each(|id| members[id].read());
-            settle(&mut members);
-            (0..3).for_each(|id| members[id].tick());
-            settle(&mut members);
-        }
-        let told = std::mem::take(&mut members[0].told);
-        assert!(told.len() < 20_000);
-        told
-    };
-    lives.into_iter().map(live).collect()
+    vec![sample(2, None), sample(US, None), sample(3, Some(US)), sample(US, Some(2))]
+}
+
+/// Returns the steps of member 1 through an election, perhaps a transfer of leadership, and some requests.
+fn sample(leader: u64, successor: Option<u64>) -> Vec<u8> {
+    let mut cluster = Cluster::of(MEMBERS.len() as u64);
+    let (sender, steps) = mpsc::channel();
+    let record = move |input: &Input<u64, u64>| sender.send(encode_step(input)).expect("the sample listens");
+    cluster.member(US).observer = Some(Box::new(record));
+    cluster.elect(leader);
+    if let Some(to) = successor {
+        cluster.step(leader, Input::Transfer { to });
+        cluster.settle();
+    }
+    for request in [1, 3, 5] {
+        MEMBERS.into_iter().for_each(|id| cluster.step(id, proposal(id, request)));
+        cluster.settle();
+        MEMBERS.into_iter().for_each(|id| cluster.step(id, Input::Read(vec![request + 1])));
+        cluster.settle();
+        MEMBERS.into_iter().for_each(|id| cluster.tick(id));
+    }
+    let program = Vec::from_iter(steps.try_iter().flatten());
+    assert!(program.len() < 20_000);
+    program
 }
 
 /// Checks the samples: the replica accepts each of them, and each has an entry of a later term.
-pub fn check_samples() {
+pub(crate) fn check_samples() {
     for sample in samples() {
         assert!(run(&sample));
         let mut program = Program::new(&sample);

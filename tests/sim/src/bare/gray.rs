@@ -8,17 +8,17 @@
 //!           3. the leader stays.
 //! Never     ends a fault before these checks. The safety rules of its parent hold all along.
 
-use super::{BareCluster, TICK_MS};
+use super::{
+    BareCluster,
+    log::Disk,
+    peer::{TICK_MS, write_proposal},
+};
 use crate::{
     net::InFlight,
     rule::{RuleError, broken},
 };
-use cairn_core::{
-    Command,
-    replica::{Health, HostStatus, Input, Proposal, log::EntryKind},
-};
+use cairn_core::replica::{Health, HostStatus, Input};
 use cairn_engine::sim::SplitMix;
-use cairn_proto::etcdserverpb::CompactionRequest;
 use std::collections::{BTreeMap, VecDeque};
 
 const STEP_MS: u64 = 20;
@@ -100,9 +100,7 @@ impl Fault {
 struct Host {
     /// Its ticks and requests are shifted by this time.
     phase_ms: u64,
-    sync_ms: u64,
-    /// The batch and the end of the sync that is under way.
-    sync: Option<(u64, u64)>,
+    disk: Disk,
     /// The start of each checked write that has no response yet, by its id.
     writes: BTreeMap<u64, u64>,
     /// The start of each checked read.
@@ -140,7 +138,8 @@ impl GrayRun {
         let members = [3, 3, 5][rng.index(3)];
         let sync_ms = STEP_MS * rng.below(2);
         let delay_ms = STEP_MS * rng.below(2);
-        let host = |_| Host { phase_ms: STEP_MS * rng.below(100), sync_ms, ..Host::default() };
+        let host =
+            |_| Host { phase_ms: STEP_MS * rng.below(100), disk: Disk::new(sync_ms), ..Host::default() };
         let hosts = (0..members).map(host).collect();
         let mut cluster = BareCluster::with_founders(rng, members);
         cluster.network.heal();
@@ -197,11 +196,11 @@ impl GrayRun {
         self.faults_began_ms = self.cluster.now_ms;
         for fault in &self.faults {
             match *fault {
-                Fault::SlowDisk { member, sync_ms } => self.hosts[member].sync_ms = sync_ms,
+                Fault::SlowDisk { member, sync_ms } => self.hosts[member].disk.sync_ms = sync_ms,
                 Fault::AllDisksSlow { sync_ms } => {
                     self.sound_sync_ms = sync_ms;
                     for host in &mut self.hosts {
-                        host.sync_ms = sync_ms - self.cluster.rng.below(sync_ms / 5);
+                        host.disk.sync_ms = sync_ms - self.cluster.rng.below(sync_ms / 5);
                     }
                 }
                 _ => {}
@@ -262,12 +261,7 @@ impl GrayRun {
             self.send_requests(at)?;
         }
         let host = &mut self.hosts[at];
-        let log = &self.cluster.peers[at].log;
-        if host.sync.is_none() && log.is_behind() {
-            host.sync = Some((log.newest_batch(), now_ms + host.sync_ms));
-        }
-        if let Some((batch, _)) = host.sync.take_if(|(_, end_ms)| *end_ms <= now_ms) {
-            log.sync_up_to(batch);
+        if let Some(batch) = host.disk.advance(&self.cluster.peers[at].log, now_ms) {
             self.cluster.step(at, Input::Durable { batch })?;
         }
         while !self.cluster.peers[at].committed.is_empty() {
@@ -286,9 +280,7 @@ impl GrayRun {
             self.hosts[at].reads.push(self.cluster.now_ms);
             self.cluster.step(at, Input::Read(vec![self.cluster.answered]))?;
         }
-        let data = Command::Compact(CompactionRequest::default()).encode(id);
-        let proposal = Proposal { id, kind: EntryKind::Normal, leader_only: false, data, carried: id };
-        self.cluster.step(at, Input::Propose(vec![proposal]))
+        self.cluster.step(at, Input::Propose(vec![write_proposal(id, id)]))
     }
 
     fn carry_messages(&mut self) -> Result<(), RuleError> {
@@ -317,7 +309,7 @@ impl GrayRun {
     fn check_progress(&mut self, at: usize) -> Result<(), RuleError> {
         let is_touched = self.is_touched(at);
         let peer = &self.cluster.peers[at];
-        let health = peer.replica.as_ref().expect("no member crashes").health();
+        let health = peer.replica().health();
         let host = &mut self.hosts[at];
         host.was_unhealthy |= health != Health::Healthy;
         if is_touched && host.was_unhealthy {
@@ -329,7 +321,7 @@ impl GrayRun {
             "raises a false alarm"
         } else if host.writes.values().next().is_some_and(is_overdue) {
             "holds a write"
-        } else if host.reads.get(peer.reads).is_some_and(is_overdue) {
+        } else if host.reads.get(peer.reads.len()).is_some_and(is_overdue) {
             "holds a read"
         } else {
             return Ok(());

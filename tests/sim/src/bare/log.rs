@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A log in memory that can lose unsynced entries.
+//! A log in memory that can lose unsynced entries, and a disk whose syncs take time.
 //!
 //! Owns      the entries that the replica sees, the durable entries, and the appends between the two.
 //! Holds     a crash keeps everything that was synced, and possibly the first of the later appends.
@@ -27,10 +27,11 @@ struct MemLogState {
     durable: LogContent,
     pending: VecDeque<(Vec<LogEntry>, Option<Promise>)>,
     batches: u64,
+    entries_read: u64,
 }
 
 /// A log in memory that can lose unsynced entries.
-pub(super) struct MemLog {
+pub struct MemLog {
     state: Mutex<MemLogState>,
     /// The index before the first entry that the replica sees, and that of the last. Raft asks for them so often that
     /// the lock would take a fifteenth of a run.
@@ -75,7 +76,7 @@ impl MemLog {
     }
 
     /// Makes an empty log after `base`, with an earlier promise.
-    pub(super) fn after(base: (u64, u64), promise: Promise) -> MemLog {
+    pub fn after(base: (u64, u64), promise: Promise) -> MemLog {
         MemLog::with_content(LogContent { base, promise, ..LogContent::default() })
     }
 
@@ -102,7 +103,7 @@ impl MemLog {
         batch
     }
 
-    pub(super) fn sync_up_to(&self, batch: u64) {
+    fn sync_up_to(&self, batch: u64) {
         let MemLogState { durable, pending, batches, .. } = &mut *self.inner();
         let later = (*batches - batch) as usize;
         for (entries, promise) in pending.drain(..pending.len() - later) {
@@ -110,8 +111,13 @@ impl MemLog {
         }
     }
 
-    pub(super) fn newest_batch(&self) -> u64 {
+    pub fn newest_batch(&self) -> u64 {
         self.inner().batches
+    }
+
+    /// Returns how many entries the replica has asked for.
+    pub fn entries_read(&self) -> u64 {
+        self.inner().entries_read
     }
 
     /// Returns the log as it is after a crash.
@@ -130,7 +136,7 @@ impl MemLog {
         !self.inner().pending.is_empty()
     }
 
-    pub(super) fn promise(&self) -> Promise {
+    pub fn promise(&self) -> Promise {
         self.inner().seen.promise
     }
 
@@ -145,7 +151,7 @@ impl MemLog {
     }
 
     /// Drops all entries up to `index`, which must be durable.
-    pub(super) fn forget(&self, index: u64) {
+    pub fn forget(&self, index: u64) {
         let mut inner = self.inner();
         let MemLogState { seen, durable, .. } = &mut *inner;
         for content in [seen, durable] {
@@ -169,7 +175,8 @@ impl RaftLog for MemLog {
     }
 
     fn entries(&self, low: u64, high: u64, bytes_max: usize) -> Result<Vec<LogEntry>, LogError> {
-        let inner = self.inner();
+        let mut inner = self.inner();
+        inner.entries_read += high - low;
         let at = |index: u64| (index - inner.seen.base.0) as usize - 1;
         let mut bytes = 0;
         let fits = |entry: &&LogEntry| {
@@ -190,5 +197,44 @@ impl RaftLog for MemLog {
 
     fn last_index(&self) -> u64 {
         self.last_index.load(Ordering::Relaxed)
+    }
+}
+
+/// A disk that runs one sync at a time.
+#[derive(Default)]
+pub struct Disk {
+    /// The duration of each sync that begins from now on.
+    pub sync_ms: u64,
+    running: Option<RunningSync>,
+}
+
+struct RunningSync {
+    batch: u64,
+    began_ms: u64,
+    duration_ms: u64,
+}
+
+impl Disk {
+    pub fn new(sync_ms: u64) -> Disk {
+        Disk { sync_ms, running: None }
+    }
+
+    /// Changes the duration of all syncs, including the one that is under way.
+    pub fn retime(&mut self, sync_ms: u64) {
+        self.sync_ms = sync_ms;
+        if let Some(sync) = &mut self.running {
+            sync.duration_ms = sync_ms;
+        }
+    }
+
+    /// Begins a sync if the log needs one, and ends it if its time is over. Returns the batch that has become durable.
+    pub fn advance(&mut self, log: &MemLog, now_ms: u64) -> Option<u64> {
+        if self.running.is_none() && log.is_behind() {
+            let batch = log.newest_batch();
+            self.running = Some(RunningSync { batch, began_ms: now_ms, duration_ms: self.sync_ms });
+        }
+        let ended = self.running.take_if(|sync| sync.began_ms + sync.duration_ms <= now_ms)?;
+        log.sync_up_to(ended.batch);
+        Some(ended.batch)
     }
 }

@@ -1,7 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Runs replicas alone, over logs in memory. This checks Raft's promises at a tenth of the cost of whole members.
 //!
-//! Owns      the replicas, their logs, and a state that consists only of the applied entries.
+//! A [`peer::Peer`] is one such replica. In [`scripted`] a test decides each of their steps. Here a seed does.
+//!
+//! Owns      the order of the steps of a seed, and its faults.
 //! Holds     1. a term has one leader. A committed entry is durable at a majority, and all replicas commit it;
 //!           2. a proposal is in the log at most once. A read sees everything that was answered before it began;
 //!           3. while no disk loses synced data, no message is refused and no entry is missing;
@@ -9,9 +11,11 @@
 //! Never     uses random numbers that do not come from its seed.
 
 pub mod gray;
-mod log;
+pub mod log;
 pub mod paused;
+pub mod peer;
 mod promises;
+pub mod scripted;
 
 use crate::rule::{RuleError, broken};
 use crate::{
@@ -20,29 +24,18 @@ use crate::{
     world::not_sent,
 };
 use cairn_core::{
-    Command,
-    replica::{
-        CommittedEntry, Effects, HostStatus, Input, Proposal, Replica, ReplicaConfig, bootstrap_entries,
-        conf::{ChangeKind, ConfChange},
-        log::{EntryKind, RaftLog},
-    },
+    replica::{CommittedEntry, HostStatus, Input, Proposal, ReplicaConfig, conf::ChangeKind, log::RaftLog},
     state::members::Members,
 };
 use cairn_engine::sim::SplitMix;
-use cairn_proto::{
-    etcdserverpb::CompactionRequest,
-    membershippb::{Member, RaftAttributes},
-};
 use log::MemLog;
+use peer::{AppliedState, ELECTION_TICKS, Peer, TICK_MS, change_of, change_proposal, write_proposal};
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
 const STEPS: u64 = 2_500;
-const TICK_MS: u64 = 100;
-const ELECTION_TICKS: usize = 10;
-const TIMEOUT_MS: u64 = 7_000;
 /// How long a disk hangs: long enough for elections without its member.
 const HANG_MS: u64 = 4_000;
 /// The number of rounds without faults at the end.
@@ -89,34 +82,8 @@ impl BareStats {
     }
 }
 
-/// The state of a replica: its last applied entry, and the members.
-#[derive(Clone, Default)]
-struct AppliedState {
-    index: u64,
-    term: u64,
-    members: Members,
-}
-
-/// A replica. Each read carries the index that it must see at least.
-type Bare = Replica<u64, u64>;
-
-struct BarePeer {
-    id: u64,
-    log: Arc<MemLog>,
-    replica: Option<Box<Bare>>,
-    effects: Effects<u64, u64>,
-    committed: VecDeque<CommittedEntry<u64>>,
-    applied: AppliedState,
-    /// The state that a crash restores.
-    saved: AppliedState,
-    /// The newest durable batch of this boot that the replica has not heard of yet.
-    durable: Option<u64>,
-    /// Until this time, the disk does nothing.
-    hung_until_ms: u64,
-    /// The number of its reads that have got their index.
-    reads: usize,
-    gone: bool,
-}
+/// Each proposal carries its id, and each read the index that it must see at least.
+type BarePeer = Peer<u64, u64>;
 
 /// Replicas without stores, and their network.
 pub struct BareCluster {
@@ -152,20 +119,6 @@ pub struct BareCluster {
     stats: BareStats,
 }
 
-fn change_of(kind: ChangeKind, id: u64, request_id: u64) -> ConfChange {
-    let attributes = RaftAttributes { peer_urls: vec![format!("http://{id}")], is_learner: false };
-    let member = Member { id, raft_attributes: Some(attributes), member_attributes: None };
-    let brings = matches!(kind, ChangeKind::AddVoter | ChangeKind::AddLearner);
-    ConfChange {
-        request_id,
-        kind,
-        member_id: id,
-        cluster_id: 5,
-        member: brings.then_some(member),
-        learners_max: 2,
-    }
-}
-
 /// Runs one seed. Returns the counts, and the digest of the run.
 ///
 /// # Errors
@@ -195,24 +148,6 @@ pub fn run_seeds(first: u64, count: u64) -> Result<BareStats, RuleError> {
     Ok(all)
 }
 
-impl BarePeer {
-    fn new(id: u64, log: MemLog) -> BarePeer {
-        BarePeer {
-            id,
-            log: Arc::new(log),
-            replica: None,
-            effects: Effects::default(),
-            committed: VecDeque::new(),
-            applied: AppliedState::default(),
-            saved: AppliedState::default(),
-            durable: None,
-            hung_until_ms: 0,
-            reads: 0,
-            gone: false,
-        }
-    }
-}
-
 impl BareCluster {
     fn new(seed: u64) -> BareCluster {
         let mut rng = SplitMix::new(seed);
@@ -221,9 +156,7 @@ impl BareCluster {
     }
 
     fn with_founders(mut rng: SplitMix, founders: u64) -> BareCluster {
-        let changes: Vec<_> = (1..=founders).map(|id| change_of(ChangeKind::AddVoter, id, 0)).collect();
-        let (entries, promise) = bootstrap_entries(&changes);
-        let peers = (1..=founders).map(|id| BarePeer::new(id, MemLog::new(&entries, promise))).collect();
+        let peers = (1..=founders).map(|id| Peer::founder(id, founders)).collect();
         let options = NetworkOptions {
             lost: [0, 0, 100, 10][rng.index(4)],
             doubled: [0, 50, 5][rng.index(3)],
@@ -355,7 +288,7 @@ impl BareCluster {
             9 => {
                 let to = self.peers[self.rng.index(self.peers.len())].id;
                 // On a follower, this is evidence against a leader that may well be alive.
-                let leads = self.peers[at].replica.as_ref().is_some_and(|replica| replica.leadership().leads);
+                let leads = self.peers[at].leads();
                 self.step(
                     at,
                     if leads {
@@ -377,32 +310,8 @@ impl BareCluster {
         let seed = self.rng.next_u64();
         let boot_nonce = self.rng.next_u64();
         let peer = &mut self.peers[at];
-        let (mut voters, learners) = peer.saved.members.voters_and_learners();
-        if peer.saved.members.is_removed(peer.id) {
-            voters.push(peer.id);
-        }
-        let config = ReplicaConfig {
-            id: peer.id,
-            election_ticks: ELECTION_TICKS,
-            heartbeat_ticks: 1,
-            pre_vote: true,
-            staggered: self.staggers,
-            seed,
-            boot_nonce,
-            request_timeout_ms: TIMEOUT_MS,
-            applied: peer.saved.index,
-            voters,
-            learners,
-            promise: peer.log.promise(),
-        };
-        peer.applied = peer.saved.clone();
-        peer.effects = Effects::default();
-        peer.committed.clear();
-        peer.durable = None;
-        let replica = Replica::new(config, peer.log.clone())
-            .map_err(|e| RuleError::new(format_args!("{} starts: {e}", peer.id)))?;
-        peer.replica = Some(Box::new(replica));
-        Ok(())
+        let config = ReplicaConfig { staggered: self.staggers, seed, boot_nonce, ..peer.config() };
+        peer.boot(config).map_err(|error| RuleError::new(format_args!("{} starts: {error}", peer.id)))
     }
 
     fn crash(&mut self, at: usize) {
@@ -414,9 +323,8 @@ impl BareCluster {
         // A killed process refuses connections. A machine without power is only silent.
         if self.stats.crashes.is_multiple_of(2) {
             let peer = peer.id;
-            for BarePeer { replica, effects, .. } in &mut self.peers {
-                let Some(replica) = replica else { continue };
-                replica.handle_input(self.now_ms, Input::PeerGone { peer, round_trip_ms: 0 }, effects);
+            for other in self.peers.iter_mut().filter(|other| other.replica.is_some()) {
+                other.take_in(self.now_ms, Input::PeerGone { peer, round_trip_ms: 0 });
             }
         }
     }
@@ -431,9 +339,9 @@ impl BareCluster {
     fn report_host_status(&mut self, at: usize) {
         let peer = &mut self.peers[at];
         let left_ms = peer.hung_until_ms.saturating_sub(self.now_ms);
-        let has_hung_write = left_ms > 0 && HANG_MS - left_ms >= ELECTION_TICKS as u64 * TICK_MS;
+        let has_hung_write = left_ms > 0 && HANG_MS - left_ms >= ELECTION_TICKS * TICK_MS;
         let status = Input::HostStatus(HostStatus { has_hung_write, ..HostStatus::default() });
-        peer.replica.as_mut().expect("it runs").handle_input(self.now_ms, status, &mut peer.effects);
+        peer.take_in(self.now_ms, status);
     }
 
     /// Processes an input now, or later in one turn with the next input of the same replica.
@@ -441,8 +349,7 @@ impl BareCluster {
         if !self.gathers || self.rng.one_in(2) {
             return self.step(at, input);
         }
-        let peer = &mut self.peers[at];
-        peer.replica.as_mut().expect("it runs").handle_input(self.now_ms, input, &mut peer.effects);
+        self.peers[at].take_in(self.now_ms, input);
         Ok(())
     }
 
@@ -451,7 +358,7 @@ impl BareCluster {
         let peer = &mut self.peers[at];
         let last = peer.log.last_index();
         let term = peer.log.term(last);
-        peer.replica.as_mut().expect("it runs").handle_and_settle(now_ms, input, &mut peer.effects);
+        peer.step(now_ms, input);
         self.stats.truncations += u64::from(peer.log.term(last) != term);
         self.perform(at)
     }
@@ -467,20 +374,18 @@ impl BareCluster {
             return broken!("{id} stops: {reason}");
         }
         effects.sync = false;
-        effects.refused.clear();
-        effects.refused_reads.clear();
         peer.committed.extend(effects.committed.drain(..));
-        for (index, reads) in effects.reads.drain(..) {
-            if let Some(needed) = reads.iter().find(|needed| **needed > index) {
+        for (index, reads) in &effects.reads {
+            if let Some(needed) = reads.iter().find(|needed| *needed > index) {
                 return broken!("{id} reads at {index}, and {needed} was answered before");
             }
-            peer.reads += reads.len();
             self.stats.reads += reads.len() as u64;
         }
         let removed = std::mem::take(&mut effects.removed);
         let leadership = effects.leadership.take();
         let messages = std::mem::take(&mut effects.messages);
         let snapshots = std::mem::take(&mut effects.snapshots);
+        peer.take_responses();
         if let Some(leadership) = leadership.filter(|leadership| leadership.leads) {
             self.see_leader(at, leadership.term)?;
         }
@@ -513,9 +418,9 @@ impl BareCluster {
         let Some(&removal) = self.removed.get(&id) else { return false };
         let announced = |(other, peer): (usize, &BarePeer)| {
             let hears = other != at && !self.network.is_cut(at, other);
-            let votes = peer.applied.members.voters_and_learners().0.contains(&peer.id);
+            let votes = peer.state.members.voters_and_learners().0.contains(&peer.id);
             let knows = peer.replica.as_ref().is_some_and(|replica| replica.durable_commit() >= removal);
-            hears && votes && knows && peer.applied.members.is_removed(id)
+            hears && votes && knows && peer.state.members.is_removed(id)
         };
         let ends = self.peers.iter().enumerate().any(announced);
         if ends {
@@ -531,7 +436,7 @@ impl BareCluster {
     fn deliver(&mut self) -> Result<(), RuleError> {
         let Some(InFlight { to, message, .. }) = self.network.next(&mut self.rng) else { return Ok(()) };
         let peer = &self.peers[to];
-        if peer.replica.is_none() || peer.applied.members.is_removed(message.from) {
+        if peer.replica.is_none() || peer.state.members.is_removed(message.from) {
             return Ok(());
         }
         self.take_in(to, Input::Received(message))
@@ -556,30 +461,13 @@ impl BareCluster {
         let max = [1, 5, 1000][self.rng.index(3)];
         for _ in 0..max {
             let Some(CommittedEntry { entry, carried }) = self.peers[at].committed.pop_front() else { break };
-            let index = entry.index;
-            let term = entry.term;
-            let applied = &mut self.peers[at].applied;
-            if index != applied.index + 1 {
-                return broken!("entry {index} is applied after {}", applied.index);
-            }
-            applied.index = index;
-            applied.term = term;
+            let input = self.peers[at].apply(&entry).map_err(RuleError::new)?;
             self.take_entry(&entry)?;
             if carried.is_some() {
-                self.answered = self.answered.max(index);
+                self.answered = self.answered.max(entry.index);
                 self.stats.answered += 1;
             }
-            if entry.kind == EntryKind::ConfChangeV2 {
-                let change = ConfChange::decode(&entry.data).map_err(RuleError::new)?;
-                let members = &mut self.peers[at].applied.members;
-                let change = members.check(&change).is_ok().then_some(change);
-                if let Some(change) = &change {
-                    members.apply(change);
-                }
-                self.step(at, Input::ConfApplied { index, change })?;
-            } else {
-                self.step(at, Input::Applied { index })?;
-            }
+            self.step(at, input)?;
             if self.peers[at].replica.is_none() {
                 return Ok(());
             }
@@ -595,16 +483,14 @@ impl BareCluster {
     fn propose(&mut self, at: usize) -> Result<(), RuleError> {
         let proposals = (0..1 + self.rng.below(3)).map(|_| {
             let id = self.next_id();
-            let data =
-                Command::Compact(CompactionRequest { revision: id as i64, physical: false }).encode(id);
-            Proposal { id, kind: EntryKind::Normal, leader_only: self.rng.one_in(8), data, carried: id }
+            Proposal { leader_only: self.rng.one_in(8), ..write_proposal(id, id) }
         });
         let proposals = proposals.collect();
         self.take_in(at, Input::Propose(proposals))
     }
 
     fn change(&mut self, at: usize) -> Result<(), RuleError> {
-        let (voters, learners) = self.peers[at].applied.members.voters_and_learners();
+        let (voters, learners) = self.peers[at].state.members.voters_and_learners();
         let runs = |id: &&u64| self.index_of(**id).is_some();
         // Like the check of a real member: enough voters must remain.
         let enough = self.lone || voters.iter().filter(runs).count() > voters.len().div_ceil(2);
@@ -621,21 +507,23 @@ impl BareCluster {
             5 if !learners.is_empty() => (ChangeKind::Remove, learners[self.rng.index(learners.len())]),
             _ => return Ok(()),
         };
+        self.propose_change(at, kind, member)
+    }
+
+    fn propose_change(&mut self, at: usize, kind: ChangeKind, member: u64) -> Result<(), RuleError> {
         let id = self.next_id();
-        let data = change_of(kind, member, id).encode();
-        let proposal = Proposal { id, kind: EntryKind::ConfChangeV2, leader_only: false, data, carried: id };
-        self.step(at, Input::Propose(vec![proposal]))
+        self.step(at, Input::Propose(vec![change_proposal(&change_of(kind, member, id), id)]))
     }
 
     /// Saves the state, which then survives a crash. Drops the log up to there.
     fn save(&mut self, at: usize) {
         let peer = &mut self.peers[at];
         // The log must be durable up to the applied index before the state is saved.
-        if peer.log.durable_last() < peer.applied.index {
+        if peer.log.durable_last() < peer.state.index {
             return;
         }
-        peer.saved = peer.applied.clone();
-        let announced = peer.replica.as_ref().expect("it runs").applied();
+        peer.saved = peer.state.clone();
+        let announced = peer.replica().applied();
         peer.log.forget(peer.saved.index.min(announced).saturating_sub(self.entries_retained));
     }
 

@@ -7,9 +7,9 @@
 //! Holds     the safety rules of its parent, above all that a read sees everything that was answered before it began.
 //! Never     crashes a member, or loses a message within one side.
 
-use super::{BareCluster, change_of};
+use super::BareCluster;
 use crate::rule::{RuleError, broken};
-use cairn_core::replica::{Input, Proposal, conf::ChangeKind, log::EntryKind};
+use cairn_core::replica::conf::ChangeKind;
 use cairn_engine::sim::SplitMix;
 
 const STEPS_BEFORE_MAX: u64 = 2_000;
@@ -32,7 +32,7 @@ pub fn run(seed: u64) -> Result<bool, RuleError> {
 
 fn play(cluster: &mut BareCluster, voters: usize) -> Result<bool, RuleError> {
     cluster.end()?;
-    add_learner(cluster, voters as u64 + 1)?;
+    cluster.propose_change(leader_of(cluster)?, ChangeKind::AddLearner, voters as u64 + 1)?;
     cluster.end()?;
 
     // The cut comes right after an answer, so the others may not know yet that this write is committed.
@@ -49,11 +49,11 @@ fn play(cluster: &mut BareCluster, voters: usize) -> Result<bool, RuleError> {
         |at: usize| at == leader || at == voters || (voters == 5 && at == (leader + 1) % voters);
     cluster.network.separate(cluster.peers.len(), is_with_leader);
 
-    let last = cluster.peers[leader].replica.as_ref().expect("it leads").applied();
+    let last = cluster.peers[leader].replica().applied();
     for _ in 0..STEPS_AFTER {
         act(cluster, is_with_leader)?;
     }
-    let is_overtaken = leads(cluster, leader) && cluster.answered > last;
+    let is_overtaken = cluster.peers[leader].leads() && cluster.answered > last;
     cluster.end()?;
     Ok(is_overtaken)
 }
@@ -64,19 +64,8 @@ fn act(cluster: &mut BareCluster, is_paused: impl Fn(usize) -> bool) -> Result<(
     if action == TICK && is_paused(at) { Ok(()) } else { cluster.act(at, action) }
 }
 
-fn add_learner(cluster: &mut BareCluster, member_id: u64) -> Result<(), RuleError> {
-    let id = cluster.next_id();
-    let data = change_of(ChangeKind::AddLearner, member_id, id).encode();
-    let proposal = Proposal { id, kind: EntryKind::ConfChangeV2, leader_only: false, data, carried: id };
-    cluster.step(leader_of(cluster)?, Input::Propose(vec![proposal]))
-}
-
-fn leads(cluster: &BareCluster, at: usize) -> bool {
-    cluster.peers[at].replica.as_ref().is_some_and(|replica| replica.leadership().leads)
-}
-
 fn leader_of(cluster: &BareCluster) -> Result<usize, RuleError> {
-    match (0..cluster.peers.len()).find(|at| leads(cluster, *at)) {
+    match cluster.peers.iter().position(|peer| peer.leads()) {
         Some(leader) => Ok(leader),
         None => broken!("there is no leader, although there is no fault"),
     }

@@ -5,7 +5,7 @@
 //! Never     changes the replicas, with two exceptions: the end removes all faults, and members get their places when
 //!           they join or leave.
 
-use super::{BareCluster, BarePeer, ROUNDS, TICK_MS, log::MemLog};
+use super::{BareCluster, BarePeer, ROUNDS, TICK_MS};
 use crate::rule::{RuleError, broken};
 use crate::world::digest_of;
 use cairn_core::replica::{
@@ -13,6 +13,7 @@ use cairn_core::replica::{
     conf::{ChangeKind, ConfChange},
     log::{EntryKind, LogEntry, RaftLog},
 };
+use std::sync::Arc;
 
 impl BareCluster {
     pub(super) fn see_leader(&mut self, at: usize, term: u64) -> Result<(), RuleError> {
@@ -57,7 +58,7 @@ impl BareCluster {
                     }
                     let adds = matches!(change.kind, ChangeKind::AddVoter | ChangeKind::AddLearner);
                     if adds && !self.peers.iter().any(|peer| peer.id == change.member_id) {
-                        self.peers.push(BarePeer::new(change.member_id, MemLog::default()));
+                        self.peers.push(BarePeer::new(change.member_id, Arc::default()));
                     }
                 }
                 change.request_id
@@ -127,7 +128,7 @@ impl BareCluster {
             format!(
                 "{}: applied {}, log to {}, {replica:?}",
                 peer.id,
-                peer.applied.index,
+                peer.state.index,
                 peer.log.last_index()
             )
         };
@@ -139,12 +140,11 @@ impl BareCluster {
 
     pub(super) fn is_at_rest(&self) -> bool {
         let running: Vec<&BarePeer> = self.peers.iter().filter(|peer| peer.replica.is_some()).collect();
-        let leads = |peer: &&&BarePeer| peer.replica.as_ref().is_some_and(|r| r.leadership().leads);
         let quiet = |peer: &&BarePeer| {
-            peer.applied.index == self.log.len() as u64
-                && peer.applied.members == self.members
+            peer.state.index == self.log.len() as u64
+                && peer.state.members == self.members
                 && peer.replica.as_ref().is_some_and(|r| r.proposals() == 0)
         };
-        running.iter().filter(leads).count() == 1 && running.iter().all(quiet)
+        running.iter().filter(|peer| peer.leads()).count() == 1 && running.iter().all(quiet)
     }
 }
