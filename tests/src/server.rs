@@ -20,7 +20,6 @@ use cairn_proto::etcdserverpb::RangeRequest;
 use crate::client::Client;
 use crate::clock::WallClock;
 use crate::failpoints::Failpoints;
-pub use crate::process::anonymous_memory;
 use crate::process::{ServerProcess, append_to, bounded_command, cluster_flags, free_port, url_flags};
 use crate::proxy::Net;
 use crate::tools::Etcd;

@@ -6,7 +6,8 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::time::Duration;
 
 use cairn_proto::etcdserverpb::{PutRequest, RangeRequest, StatusRequest};
-use cairn_tests::server::{Program, Server, anonymous_memory};
+use cairn_tests::process::anonymous_memory;
+use cairn_tests::server::{Program, Server};
 use cairn_tests::tools;
 
 #[tokio::test]

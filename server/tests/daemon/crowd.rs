@@ -12,10 +12,11 @@ use crate::{
     beside::{self, BesideScript, KEY, Span, is_full},
     http,
     members::Members,
-    support::{Daemon, memory_of, quiet_end, run, until},
+    support::{Daemon, quiet_end, run, until},
 };
 use ::http::uri::PathAndQuery;
 use cairn_proto::{authpb::permission::Type, etcdserverpb as pb};
+use cairn_tests::process::anonymous_memory;
 use cairn_tests::request::{op, with_token};
 use futures_util::{
     StreamExt as _,
@@ -31,6 +32,7 @@ use pb::{
     watch_client::WatchClient,
     watch_request::RequestUnion,
 };
+use rustix::process::Pid;
 use std::{pin::pin, time::Duration};
 use tonic::{
     Streaming,
@@ -137,7 +139,7 @@ async fn connect(address: &str) -> Channel {
 struct Script {
     sizes: Sizes,
     token: String,
-    pid: u32,
+    pid: Pid,
 }
 
 impl Script {
@@ -151,7 +153,7 @@ impl Script {
         });
         let mut most = 0;
         loop {
-            most = memory_of(self.pid).max(most);
+            most = anonymous_memory(self.pid).max(most);
             tokio::select! {
                 () = &mut requests => return most,
                 () = tokio::time::sleep(LOOK) => {}
@@ -263,7 +265,7 @@ fn the_worst_requests_of_a_reader_stop_neither_the_member_nor_its_other_clients(
         (users, term)
     });
     let watchers = CATCHING_UP + sizes.closed;
-    let script = Script { sizes, token: users.tokens["reader"].clone(), pid: daemon.pid_number() };
+    let script = Script { sizes, token: users.tokens["reader"].clone(), pid: daemon.pid() };
     let requests = async |address: &str| script.run(address).await;
     let seen = beside::watch_script(&daemon, &users.tokens["writer"], Span::of_run(), requests);
 

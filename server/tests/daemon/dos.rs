@@ -16,10 +16,11 @@ use crate::{
         CONTINUATION, DATA, END_HEADERS, HEADERS, PING, PREFACE, RST_STREAM, SETTINGS, WINDOW_UPDATE, call,
         field, frame,
     },
-    support::{Daemon, memory_of, quiet_end, run, until},
+    support::{Daemon, quiet_end, run, until},
 };
 use bytes::Bytes;
 use cairn_proto::etcdserverpb as pb;
+use cairn_tests::process::anonymous_memory;
 use cairn_tests::request::framed;
 use http_body_util::{BodyExt as _, Full};
 use hyper::client::conn::http2::SendRequest;
@@ -170,7 +171,7 @@ async fn memory(daemon: &Daemon) -> u64 {
     if let Ok(response) = tokio::time::timeout(CHECKPOINT, defragmented).await {
         response.expect("it makes a checkpoint");
     }
-    memory_of(daemon.pid_number())
+    anonymous_memory(daemon.pid())
 }
 
 /// Returns the memory of a daemon that serves only the client, for as long as an attack takes.

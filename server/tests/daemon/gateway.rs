@@ -3,10 +3,11 @@
 
 use crate::{
     auth::{FLAGS, Users},
-    support::{Daemon, memory_of, quiet_end, run},
+    support::{Daemon, quiet_end, run},
     web::{UPGRADE, heard, metric_becomes, send, socket},
 };
 use cairn_proto::{errors, etcdserverpb as pb};
+use cairn_tests::process::anonymous_memory;
 use std::{process::Command, time::Duration};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 
@@ -317,13 +318,13 @@ fn a_large_answer_is_translated_while_its_client_reads() {
             };
             kv.put(put).await.expect("put");
         }
-        let (before, mut unread) = (memory_of(daemon.pid_number()), Vec::new());
+        let (before, mut unread) = (anonymous_memory(daemon.pid()), Vec::new());
         for _ in 0..CLIENTS {
             unread
                 .push(send(&daemon, "POST /v3/kv/range", &[], r#"{"key":"AA==","range_end":"AA=="}"#).await);
         }
         let whole = unread.remove(0).bytes().await.expect("a whole body");
-        let grown = memory_of(daemon.pid_number()).saturating_sub(before) as usize;
+        let grown = anonymous_memory(daemon.pid()).saturating_sub(before) as usize;
         println!("{CLIENTS} answers of {} MiB took {} MiB", whole.len() >> 20, grown >> 20);
         assert!(grown < CLIENTS * whole.len() / 4);
         let whole: serde_json::Value = serde_json::from_slice(&whole).expect("JSON");

@@ -11,7 +11,7 @@ use crate::{
     beside::is_full,
     http::get,
     proxies,
-    support::{Daemon, WAIT_MAX, memory_of, until},
+    support::{Daemon, WAIT_MAX, until},
     web::send_over,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -20,6 +20,7 @@ use cairn_proto::{
     etcdserverpb::{self as pb, kv_client::KvClient},
     methods::{self, Method},
 };
+use cairn_tests::process::anonymous_memory;
 use clients::{Call, Greed, Protocol, REQUEST_BYTES, connect};
 use hyper_util::rt::TokioIo;
 use std::{
@@ -57,7 +58,7 @@ impl Target {
     async fn new(process: Daemon, protocol: Protocol, backend: Option<Daemon>) -> Target {
         let metrics_path = if backend.is_none() { "/metrics" } else { "/proxy/metrics" };
         requests::store_data(&process).await;
-        let idle_bytes = memory_of(process.pid_number());
+        let idle_bytes = anonymous_memory(process.pid());
         Target { process, protocol, metrics_path, idle_bytes, backend }
     }
 
@@ -125,7 +126,7 @@ impl Target {
     ) -> Option<u64> {
         let (mut peak, mut samples, mut work) = (0, interval(Duration::from_millis(10)), Box::pin(work));
         loop {
-            peak = peak.max(memory_of(self.process.pid_number()).saturating_sub(self.idle_bytes) >> 20);
+            peak = peak.max(anonymous_memory(self.process.pid()).saturating_sub(self.idle_bytes) >> 20);
             assert!(peak <= mib_max, "{name}: the process has grown by {peak} MiB");
             tokio::select! {
                 _ = samples.tick() => {}

@@ -15,7 +15,7 @@ use cairn_proto::{
     v3electionpb::election_client::ElectionClient,
     v3lockpb::lock_client::LockClient,
 };
-use cairn_tests::process::{ServerProcess, anonymous_memory, bounded_command};
+use cairn_tests::process::{ServerProcess, bounded_command};
 use rustix::process::{Pid, Signal};
 use std::{
     fs,
@@ -299,11 +299,6 @@ pub(crate) fn run_to_end(arguments: &[&str], dir: &Path) -> (Option<i32>, String
     let output = command(60, arguments, dir).output().expect("`timeout` of coreutils runs");
     let text = |bytes| String::from_utf8(bytes).expect("text");
     (output.status.code(), text(output.stdout), text(output.stderr))
-}
-
-/// Returns the resident memory of a process that no file backs.
-pub(crate) fn memory_of(pid: u32) -> u64 {
-    anonymous_memory(Pid::from_raw(pid.cast_signed()).expect("a process id"))
 }
 
 /// Runs a test against servers, within a time limit.

@@ -6,7 +6,8 @@
 
 use bytes::Bytes;
 use cairn_proto::etcdserverpb::DefragmentRequest;
-use cairn_tests::server::{Server, anonymous_memory};
+use cairn_tests::process::anonymous_memory;
+use cairn_tests::server::Server;
 use prost::Message;
 
 use crate::findings::process::rests;

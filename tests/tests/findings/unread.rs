@@ -6,7 +6,10 @@
 
 use bytes::Bytes;
 use cairn_proto::{errors, etcdserverpb as pb, v3electionpb::LeaderRequest};
-use cairn_tests::server::{Program, Server, anonymous_memory};
+use cairn_tests::{
+    process::anonymous_memory,
+    server::{Program, Server},
+};
 use h2::client::ResponseFuture;
 use http::{Method, Request};
 use prost::Message;

@@ -7,9 +7,9 @@
 use super::{HOSTILE, Operator, fill, kv_of_user, put};
 use cairn_proto::etcdserverpb as pb;
 use cairn_tests::{
-    process::{ChildGuard, bounded_command},
+    process::{ChildGuard, anonymous_memory, bounded_command},
     scale,
-    server::{Program, Server, anonymous_memory},
+    server::{Program, Server},
     tools,
 };
 use serde_json::{Value, json};

@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 
 use cairn_proto::etcdserverpb as pb;
 use cairn_tests::client::Client;
+use cairn_tests::process::anonymous_memory;
 use cairn_tests::scale;
-use cairn_tests::server::{Program, Server, anonymous_memory};
+use cairn_tests::server::{Program, Server};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 

@@ -8,9 +8,10 @@ use crate::{
     gateway::KEY,
     greedy::clients::connect,
     members::run,
-    support::{Daemon, memory_of, until},
+    support::{Daemon, until},
     web::{metric, send, send_over},
 };
+use cairn_tests::process::anonymous_memory;
 use cairn_tests::request::put;
 use tokio::io::AsyncWriteExt as _;
 
@@ -77,7 +78,7 @@ fn pages_that_nobody_reads_stay_within_the_budget() {
         for control in [1, 2] {
             daemon.kv().await.put(put("k", [b'"', control].repeat(500_000))).await.expect("put");
         }
-        let idle_bytes = memory_of(daemon.pid_number());
+        let idle_bytes = anonymous_memory(daemon.pid());
         let mut readers = Vec::new();
         for _ in 0..READERS {
             let mut reader = connect(&daemon.clients[0], [127, 0, 0, 1], Some(4096)).await;
@@ -88,7 +89,7 @@ fn pages_that_nobody_reads_stay_within_the_budget() {
             readers.push(reader);
         }
         let check_memory = || {
-            let grown_mib = memory_of(daemon.pid_number()).saturating_sub(idle_bytes) >> 20;
+            let grown_mib = anonymous_memory(daemon.pid()).saturating_sub(idle_bytes) >> 20;
             assert!(grown_mib <= BUDGET_MIB + OUTSIDE_MIB, "the member has grown by {grown_mib} MiB");
         };
         until(|| async {
