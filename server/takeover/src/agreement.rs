@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! How the swapped members agree on the WAL of etcd from which Cairn begins. It is one decision of Paxos.
 //!
-//! Owns      the rules of the member that proposes, and of the members that accept. `model.rs` checks them.
+//! Owns      the rules of the member that proposes, and of the members that accept. `tests/takeover_model` checks them.
 //! Holds     1. only a sealed member promises, so its WAL never changes again;
 //!           2. a quorum has a majority of every set of voters that etcd may have. So etcd can commit nothing more, two
 //!              quorums meet, and the newest WAL of a quorum has every committed entry;

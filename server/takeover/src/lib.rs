@@ -13,8 +13,6 @@ mod error;
 mod file_ops;
 mod files;
 mod layout;
-#[cfg(test)]
-mod model;
 mod names;
 mod outdated;
 mod proof;
@@ -24,8 +22,6 @@ mod seal;
 mod snap_volume;
 mod store;
 mod undo;
-#[cfg(test)]
-mod undo_model;
 mod volume_notes;
 
 pub use error::{Result, TakeoverError};

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Gives a sealed directory back to etcd, if Cairn has taken no write.
 //!
-//! Owns      the rule of the two phases, which `undo_model.rs` checks, and the reverse of the swap.
+//! Owns      the rule of the two phases, which `tests/takeover_model` checks, and the reverse of the swap.
 //! Holds     1. a member aborts only if its WAL has no client write, and it has seen that all others could abort too;
 //!           2. a seal goes only after a moment at which no member had one that was not aborted;
 //!           3. the seal goes last, and each step before can be retried.

@@ -8,7 +8,7 @@
 //! Holds     the rules of the agreement are those of the daemon: the model calls `agreement`.
 //! Never     changes the membership. The tests of `agreement` cover the quorums during a change.
 
-use crate::agreement::{Acceptor, Ballot, LogSummary, Origin, Proposal, VoterSet, propose};
+use cairn_takeover::agreement::{Acceptor, Ballot, LogSummary, Origin, Proposal, VoterSet, propose};
 use stateright::{Checker as _, Model, Property};
 
 const BALLOTS: usize = 2;

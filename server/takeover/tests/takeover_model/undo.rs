@@ -2,13 +2,13 @@
 //! A model of the undo, in which `stateright` tries every order of events.
 //!
 //! At any time, the operator stops what runs on a member, and starts etcd, Cairn or the undo there. So an undo is
-//! interrupted anywhere, and a second takeover may follow. The agreement is one step here: `model.rs` checks it.
+//! interrupted anywhere, and a second takeover may follow. The agreement is one step here: `agreement.rs` checks it.
 //!
 //! Owns      the invariants of the undo, and the mistakes that must break them.
 //! Holds     the rule is that of the command: the model calls `next_undo_step`.
 //! Never     lets two members remove their seals on the same answers.
 
-use crate::undo::{UndoState, UndoStep, UndoVote, next_undo_step};
+use cairn_takeover::{UndoState, UndoStep, UndoVote, next_undo_step};
 use stateright::{Checker as _, HasDiscoveries, Model, Property};
 
 const MEMBERS: usize = 3;
