@@ -5,12 +5,12 @@
 //! Never     decides the meaning of a flag.
 
 use cairn::{
-    commands::{cert, setup},
+    commands::{cert, setup, takeover},
     config::{
         help,
         raw::{Invocation, RawConfig, RawConfigError},
     },
-    daemon::{DaemonExit, failure::report_failure, launch, run_takeover_command, spent_force_variable},
+    daemon::{DaemonExit, failure::report_failure, launch, spent_force_variable},
     telemetry::metrics,
 };
 use cairn_host::{
@@ -33,7 +33,7 @@ fn main() {
         std::process::exit(setup::run(&arguments) as i32);
     }
     if arguments.first().is_some_and(|first| first == "takeover") {
-        std::process::exit(run_takeover_command(&arguments) as i32);
+        std::process::exit(takeover::run(&arguments) as i32);
     }
     if let Err(error) = signals::end_while_starting() {
         eprintln!("cannot handle signals: {error}");

@@ -6,3 +6,4 @@ pub mod cert;
 pub mod proxy;
 #[allow(clippy::disallowed_methods, reason = "a command serves nobody")]
 pub mod setup;
+pub mod takeover;

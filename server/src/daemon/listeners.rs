@@ -14,13 +14,13 @@ use tokio::{
     task::JoinHandle,
 };
 
-pub(super) struct ListenerTasks {
+pub(crate) struct ListenerTasks {
     api: Arc<ApiState>,
     workers: Arc<[Handle]>,
     connections_max: usize,
     /// These close last, when the member owes its peers nothing more (SD-3).
-    pub peers: ListenerGroup,
-    pub others: ListenerGroup,
+    pub(super) peers: ListenerGroup,
+    pub(super) others: ListenerGroup,
 }
 
 /// Listeners that close together.
@@ -32,7 +32,7 @@ pub(super) struct ListenerGroup {
 
 impl ListenerTasks {
     /// Starts the worker threads. They never end, so inside another program the caller's thread serves.
-    pub(super) fn new(api: Arc<ApiState>, connections_max: usize) -> ListenerTasks {
+    pub(crate) fn new(api: Arc<ApiState>, connections_max: usize) -> ListenerTasks {
         let workers = thread::available_parallelism().map_or(1, std::num::NonZero::get);
         let workers = if api.options().owns_process {
             (0..workers).map(|i| start_worker(i, &api.log)).collect()
@@ -48,7 +48,7 @@ impl ListenerTasks {
         }
     }
 
-    pub(super) fn start(&mut self, listeners: Vec<Listener>) {
+    pub(crate) fn start(&mut self, listeners: Vec<Listener>) {
         for listener in listeners {
             let api = self.api.clone();
             let workers = self.workers.clone();

@@ -7,15 +7,13 @@
 
 mod audit_log;
 mod auth_switch;
-mod bootstrap;
+pub(crate) mod bootstrap;
 mod data_dir_owner;
-pub mod discovery;
 pub mod failure;
 pub(crate) mod forced;
 mod keeper;
 pub(crate) mod launch;
-mod listed;
-mod listeners;
+pub(crate) mod listeners;
 #[allow(clippy::disallowed_methods, reason = "no member runs")]
 mod old_store;
 #[allow(clippy::disallowed_methods, reason = "it runs on a blocking thread")]
@@ -26,18 +24,16 @@ mod replaced;
 mod serve;
 mod start;
 mod stop;
-mod takeover;
-pub(crate) mod takeover_command;
+pub(crate) mod takeover;
 #[allow(clippy::disallowed_methods, reason = "it serves only tests")]
 pub(crate) mod test_server;
-mod tls;
+pub(crate) mod tls;
 
 pub use cairn_host::process::exit::DaemonExit;
 pub use forced::spent_force_variable;
 pub use launch::launch;
 pub use serve::watch_log;
 pub use stop::STOP_LIMIT;
-pub use takeover_command::run_takeover_command;
 
 use crate::{
     api::ApiState,

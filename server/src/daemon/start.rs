@@ -8,9 +8,9 @@
 use super::{
     RunningDaemon,
     audit_log::{self, AuditFollower},
+    bootstrap::listed,
     forced,
     keeper::{PkiKeeper, write_members},
-    listed,
     listeners::ListenerTasks,
     old_store, peers_file,
     protections::ProtectionMonitor,
@@ -27,8 +27,8 @@ use crate::{
     },
     config::{DaemonOptions, help::go_arch},
     daemon::{
-        bootstrap::{self, BootstrapPlan},
-        data_dir_owner, discovery,
+        bootstrap::{self, BootstrapPlan, discovery},
+        data_dir_owner,
         failure::{SALVAGE_ADVICE, status_of_start},
     },
     enrollment::{member_list::MemberList, members_file::MembersFile, membership::MemberPki},

@@ -5,7 +5,7 @@
 //! Holds     the process ends within [`STOP_LIMIT`] after the signal.
 //! Never     ends the process: `main` does.
 
-use super::{RunningDaemon, listed};
+use super::{RunningDaemon, bootstrap::listed};
 use crate::{
     api::{ApiState, UnhealthyReason},
     daemon::failure::{SALVAGE_ADVICE, report_failure, status_of_failure},

@@ -71,7 +71,7 @@ impl StartAbort {
     }
 }
 
-pub(super) fn check_flags(options: &DaemonOptions) -> Result<(), String> {
+pub(crate) fn check_flags(options: &DaemonOptions) -> Result<(), String> {
     match options.flags.etcd_version.as_str() {
         "" => Ok(()),
         text => {

@@ -22,7 +22,7 @@ use std::{sync::Arc, time::Duration};
 
 /// Loads the TLS settings for listeners and for dialling members. Generates missing certificates if the flags ask for
 /// it.
-pub(super) fn open_tls(options: &DaemonOptions) -> Result<(TlsByRole, PeerDialer), TlsError> {
+pub(crate) fn open_tls(options: &DaemonOptions) -> Result<(TlsByRole, PeerDialer), TlsError> {
     let client = options.client_tls.as_ref().map(open_one).transpose()?;
     let peer = options.peer_tls.as_ref().map(open_one).transpose()?;
     let tls = options.dialled_tls.clone().map(DialTls::new).transpose()?.map(Arc::new);

@@ -6,7 +6,7 @@
 //!           2. no member that is connected is removed, so no change costs the quorum. It leaves by `departure`;
 //!           3. a list that cannot be read, or that does not list this member, removes nobody;
 //!           4. a member with data set aside never says that it has none.
-//! Never     bootstraps a cluster: `daemon::listed` does.
+//! Never     bootstraps a cluster: `daemon::bootstrap::listed` does.
 
 use super::{
     departure,

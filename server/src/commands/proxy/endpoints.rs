@@ -7,7 +7,7 @@
 //! Never     falls back to other endpoints when those from DNS fail the check.
 
 use super::{ProxyStartError, flags::CommonFlags, refused};
-use crate::{config::discovery::SrvDomain, daemon::discovery::srv};
+use crate::{config::discovery::SrvDomain, daemon::bootstrap::srv};
 use cairn_client::Endpoint;
 use cairn_host::{
     dns::resolve,

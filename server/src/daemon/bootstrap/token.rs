@@ -8,7 +8,7 @@
 //! Never     removes an entry from the registry: a token is good for one cluster.
 
 use crate::config::DaemonOptions;
-pub use crate::config::discovery::{DiscoveryService, Password};
+use crate::config::discovery::{DiscoveryService, Password};
 use backon::{ExponentialBuilder, Retryable as _};
 use bytes::Bytes;
 use cairn_client::{

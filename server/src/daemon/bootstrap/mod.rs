@@ -8,6 +8,11 @@
 //!           3. nothing new begins if the member was meant to continue with its data (FN-1).
 //! Never     runs for a member that has its store: its WAL has its identity (BO-1).
 
+pub(super) mod discovery;
+pub(super) mod listed;
+pub(crate) mod srv;
+mod token;
+
 use crate::{
     config::{DaemonOptions, has_same_urls},
     takeover::{data_dirs, runs_etcd},

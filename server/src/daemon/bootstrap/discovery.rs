@@ -7,10 +7,8 @@
 //!              can dial all of them.
 //! Never     bootstraps a cluster: `bootstrap` does.
 
-pub mod service;
-pub mod srv;
-
-pub use crate::config::discovery::DiscoveryMethod;
+use super::{srv, token};
+use crate::config::discovery::DiscoveryMethod;
 use crate::config::{ConfigError, DaemonOptions, parse_members};
 use cairn_host::run_blocking;
 use tracing::warn;
@@ -21,7 +19,7 @@ pub(crate) enum DiscoveryError {
     #[error("{0}")]
     Srv(#[from] srv::SrvError),
     #[error("{0}")]
-    Service(#[from] service::ServiceError),
+    Service(#[from] token::ServiceError),
     #[error("{0}")]
     Members(#[from] ConfigError),
 }
@@ -43,7 +41,7 @@ pub(crate) async fn add_members(mut options: DaemonOptions) -> Result<DaemonOpti
         }
         // The token also keeps clusters apart (DI-3).
         DiscoveryMethod::Service(service) => {
-            (service::register(&options, service).await?, service.token.clone())
+            (token::register(&options, service).await?, service.token.clone())
         }
     };
     options.cluster_token = cluster_token;

@@ -4,13 +4,13 @@
 //! Owns      their command lines, what they print, and their exit codes.
 //! Never     opens a member, or writes to the member's log outputs.
 
-use super::{listeners::ListenerTasks, takeover::check_flags, tls::open_tls};
 use crate::{
     api::{ApiState, ListenerRole, listen::bind_listeners},
     config::{
         DaemonOptions,
         raw::{Invocation, RawConfig, RawConfigError},
     },
+    daemon::{listeners::ListenerTasks, takeover::check_flags, tls::open_tls},
     takeover::{
         rehearsal::{Check, Rehearsal, RehearsalReport},
         undo::Undo,
@@ -71,7 +71,7 @@ struct MemberFlags {
 }
 
 /// `arguments` begin with the word `takeover`.
-pub fn run_takeover_command(arguments: &[String]) -> ExitStatus {
+pub fn run(arguments: &[String]) -> ExitStatus {
     let command = match TakeoverCommand::try_parse_from(arguments) {
         Ok(command) => command,
         Err(error) => {

@@ -7,7 +7,7 @@
 //! Never     uses an answer as a member's address: a dial resolves the name again.
 
 use crate::config::DaemonOptions;
-pub use crate::config::discovery::SrvDomain;
+use crate::config::discovery::SrvDomain;
 use cairn_host::{dns::resolve, net::urls::PeerUrl};
 use cairn_proxy::tcp::GatewayTarget;
 use hickory_resolver::{

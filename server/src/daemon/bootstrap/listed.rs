@@ -10,9 +10,10 @@
 //!              writes which the cluster lacks.
 //! Never     gives up: a member that does not answer may have the data.
 
-use super::{bootstrap::BootstrapPlan, old_store, start::StartAbort};
+use super::BootstrapPlan;
 use crate::{
     config::{DaemonOptions, has_same_urls, position_by_urls},
+    daemon::{old_store, start::StartAbort},
     enrollment::members_file::{ADMISSION_PATH, MembersFile},
 };
 use cairn_engine::io::{ReplaceOptions, replace_file};
@@ -47,7 +48,7 @@ const READMISSION_TIMEOUT: Duration = Duration::from_secs(10);
 const FOUNDING_FILE: &str = "member/founding";
 
 /// Refuses the flags that name members in another way.
-pub(super) fn check_flags(options: &DaemonOptions, has_pki_dir: bool) -> Result<(), StartAbort> {
+pub(in crate::daemon) fn check_flags(options: &DaemonOptions, has_pki_dir: bool) -> Result<(), StartAbort> {
     if options.initial_cluster_given.is_empty() && options.discovery.is_none() && !has_pki_dir {
         return Ok(());
     }
@@ -57,14 +58,17 @@ pub(super) fn check_flags(options: &DaemonOptions, has_pki_dir: bool) -> Result<
 }
 
 /// Returns the peer URLs of the other listed members. A member with data also starts without the file.
-pub(super) async fn other_urls(file: &MembersFile, options: &DaemonOptions) -> Vec<String> {
+pub(in crate::daemon) async fn other_urls(file: &MembersFile, options: &DaemonOptions) -> Vec<String> {
     let listed = file.list.read().await.unwrap_or_default();
     let others = listed.into_iter().filter(|(name, _)| *name != options.name);
     others.flat_map(|(_, urls)| urls).collect()
 }
 
 /// Waits until this member may bootstrap the cluster, or has been admitted to it.
-pub(super) async fn plan(file: &MembersFile, options: &DaemonOptions) -> Result<BootstrapPlan, StartAbort> {
+pub(in crate::daemon) async fn plan(
+    file: &MembersFile,
+    options: &DaemonOptions,
+) -> Result<BootstrapPlan, StartAbort> {
     // The file may be late. If the API server does not respond, `keep_current` reports that.
     file.list.refresh().await.ok();
     let mut logged_at = None::<Instant>;
@@ -153,7 +157,7 @@ async fn admitted(response: &PeerResponse, own_urls: &[String]) -> Option<Bootst
 
 /// Empties the directory of a member that never got anything from its cluster. The process then restarts, and asks for
 /// another admission.
-pub(super) fn restart_empty(options: &MemberOptions) -> DaemonExit {
+pub(in crate::daemon) fn restart_empty(options: &MemberOptions) -> DaemonExit {
     if let Err(error) = offline::clear_data_dir(options) {
         // The next start comes to the same end, and tries again.
         warn!(%error, "cannot empty the data directory");
@@ -164,7 +168,7 @@ pub(super) fn restart_empty(options: &MemberOptions) -> DaemonExit {
 /// Returns a token that no other bootstrap has. An interrupted start has derived the ids in its WAL from it, so it
 /// stays the same until [`finish_founding`].
 #[allow(clippy::disallowed_methods, reason = "no member runs yet")]
-pub(super) fn founding_token(options: &MemberOptions) -> io::Result<String> {
+pub(in crate::daemon) fn founding_token(options: &MemberOptions) -> io::Result<String> {
     let file = options.data_dir.join(FOUNDING_FILE);
     if !file.exists() {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(options.data_dir.join("member"))?;
@@ -174,7 +178,7 @@ pub(super) fn founding_token(options: &MemberOptions) -> io::Result<String> {
 }
 
 #[allow(clippy::disallowed_methods, reason = "it runs on a blocking thread")]
-pub(super) async fn finish_founding(options: &MemberOptions) {
+pub(in crate::daemon) async fn finish_founding(options: &MemberOptions) {
     let file = options.data_dir.join(FOUNDING_FILE);
     match run_blocking(move || fs::remove_file(file)).await {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -185,7 +189,7 @@ pub(super) async fn finish_founding(options: &MemberOptions) {
 }
 
 /// Asks a quorum to replace this member's id, which cannot vote with what is left of its WAL. Returns whether it has.
-pub(super) async fn give_up_id(file: &MembersFile, options: &DaemonOptions) -> bool {
+pub(in crate::daemon) async fn give_up_id(file: &MembersFile, options: &DaemonOptions) -> bool {
     if options.force_new_cluster || other_urls(file, options).await.is_empty() {
         return false;
     }
@@ -207,7 +211,7 @@ fn keep_old_store(options: &MemberOptions) -> Result<PathBuf, String> {
 }
 
 /// Sets aside the files of a member that could not be opened, after [`give_up_id`].
-pub(super) fn set_aside(options: &MemberOptions, reason: &str) -> StartAbort {
+pub(in crate::daemon) fn set_aside(options: &MemberOptions, reason: &str) -> StartAbort {
     match keep_old_store(options) {
         Ok(kept) => log_old_store(&kept, reason),
         Err(text) => return StartAbort::Failed(ExitStatus::DataUnreadable, text),
@@ -219,7 +223,7 @@ pub(super) fn set_aside(options: &MemberOptions, reason: &str) -> StartAbort {
 }
 
 /// Empties the directory of a stopped member whose id the cluster has removed.
-pub(super) async fn leave(
+pub(in crate::daemon) async fn leave(
     member: Member,
     file: &MembersFile,
     options: &MemberOptions,
