@@ -6,18 +6,13 @@
 //! Never     serves a request itself.
 
 mod audit_log;
-mod auth_switch;
 pub(crate) mod bootstrap;
+#[allow(clippy::disallowed_methods, reason = "no member runs, or it runs on a blocking thread")]
+mod data_dir;
 mod data_dir_owner;
 pub mod failure;
-pub(crate) mod forced;
 mod keeper;
-pub(crate) mod launch;
 pub(crate) mod listeners;
-#[allow(clippy::disallowed_methods, reason = "no member runs")]
-mod old_store;
-#[allow(clippy::disallowed_methods, reason = "it runs on a blocking thread")]
-mod peers_file;
 mod protections;
 mod recovery;
 mod replaced;
@@ -30,15 +25,16 @@ pub(crate) mod test_server;
 pub(crate) mod tls;
 
 pub use cairn_host::process::exit::DaemonExit;
-pub use forced::spent_force_variable;
-pub use launch::launch;
 pub use serve::watch_log;
 pub use stop::STOP_LIMIT;
 
 use crate::{
     api::ApiState,
-    config::{DaemonOptions, raw::ConfigWarning},
-    daemon::failure::{report_failure, report_start_failure},
+    config::{
+        DaemonOptions,
+        raw::{ConfigWarning, RawConfig},
+    },
+    daemon::failure::{report_bad_config, report_failure, report_start_failure},
     telemetry::metrics,
 };
 use cairn_engine::io::install_sigbus_handler;
@@ -54,7 +50,14 @@ use cairn_member::Member;
 use listeners::ListenerTasks;
 use serve::StopCause;
 use start::StartAbort;
-use std::{panic::Location, sync::Arc, time::Duration};
+use std::{
+    panic::Location,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 use tokio::{runtime::Builder, sync::oneshot, task::JoinSet};
 
 /// A member needs this many file descriptors besides its connections (SD-9).
@@ -63,6 +66,13 @@ const DESCRIPTORS_RESERVED: u64 = 150;
 const BLOCKING_TASKS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The fields of warnings about the configuration that hold numbers.
 const NUMERIC_FIELDS: [&str; 3] = ["given-cost", "max-request-bytes", "quota-backend-bytes"];
+/// Tells a re-executed process that `--force-new-cluster` was already applied. A member re-executes itself after a
+/// repair or a snapshot, with the same arguments. It would then remove the members that were added since, and serve
+/// beside them as a second cluster. A start by an operator or a supervisor is not affected.
+const HAS_SERVED_VARIABLE: &str = "CAIRN_HAS_SERVED";
+
+/// It is static, because `main` needs it after the daemon is gone.
+static HAS_SERVED: AtomicBool = AtomicBool::new(false);
 
 /// The daemon between its start and its stop.
 struct RunningDaemon {
@@ -75,8 +85,28 @@ struct RunningDaemon {
     signalled: Option<oneshot::Receiver<signals::StopSignal>>,
 }
 
+/// Validates the flags, opens the log output, and runs a member until it ends.
+pub fn launch(raw: &RawConfig) -> DaemonExit {
+    #[cfg(feature = "failpoints")]
+    if let Err(error) = cairn_host::process::failpoints::init() {
+        return report_bad_config(&Log::fallback(), &error.to_string());
+    }
+    let (options, warnings) = match DaemonOptions::new(raw) {
+        Ok(checked) => checked,
+        Err(error) => return report_bad_config(&Log::fallback(), &error.to_string()),
+    };
+    match Log::new(&options.log) {
+        Ok(log) => {
+            let exit = run(options, &warnings, log.clone());
+            log.flush();
+            exit
+        }
+        Err(error) => report_bad_config(&Log::fallback(), &error.to_string()),
+    }
+}
+
 /// Runs a member until it ends.
-pub(crate) fn run(options: DaemonOptions, warnings: &[ConfigWarning], log: Log) -> DaemonExit {
+fn run(options: DaemonOptions, warnings: &[ConfigWarning], log: Log) -> DaemonExit {
     log.install();
     install_panic_hook(log.clone());
     if let Err(error) = install_sigbus_handler() {
@@ -168,4 +198,18 @@ fn install_panic_hook(log: Log) {
         let location = info.location().unwrap_or_else(|| Location::caller());
         log.write(LogLevel::Panic, location, text, &[]);
     }));
+}
+
+/// Notes that the member is ready. A restart before that, as in a takeover, may still need the flag.
+fn spend_force() {
+    HAS_SERVED.store(true, Relaxed);
+}
+
+fn is_force_spent() -> bool {
+    std::env::var_os(HAS_SERVED_VARIABLE).is_some()
+}
+
+/// Returns the environment variable for the re-executed process, if it must ignore the flag.
+pub fn spent_force_variable() -> Option<(&'static str, &'static str)> {
+    HAS_SERVED.load(Relaxed).then_some((HAS_SERVED_VARIABLE, "1"))
 }

@@ -10,10 +10,7 @@ mod predecessors;
 
 use crate::{
     api::ApiState,
-    enrollment::{
-        former_members::FORMER_MEMBERS_FILE,
-        replacement::{PROOFS_MAX, PROOFS_PATH, ReplacementProof},
-    },
+    enrollment::replacement::{FORMER_MEMBERS_FILE, PROOFS_MAX, PROOFS_PATH, ReplacementProof},
 };
 use cairn_core::{registry::REPLACED_FILE, state::members::peer_urls_of};
 use cairn_engine::io::{ReplaceOptions, replace_file};

@@ -5,7 +5,7 @@
 //! Holds     the init system is notified that the daemon is ready only after the listeners for clients have started.
 //! Never     serves a request itself.
 
-use super::{RunningDaemon, auth_switch, replaced};
+use super::{RunningDaemon, replaced};
 use crate::{
     api::{
         ApiState, UnhealthyReason,
@@ -15,14 +15,17 @@ use crate::{
     enrollment::{departure, members_file::MembersFile, pod_stop},
     telemetry::metrics,
 };
+use cairn_core::auth::ROOT;
 use cairn_host::{
     process::{
         signals::{self, StopSignal},
         systemd,
     },
     run_blocking,
+    security::pki::token::random_secret,
 };
-use cairn_member::{DiskShortage, EndReason, HungWrite, Member};
+use cairn_member::{Caller, DiskShortage, EndReason, HungWrite, Member, RpcError};
+use cairn_proto::{errors, etcdserverpb as pb};
 use std::{io, sync::Arc, time::Duration};
 use tokio::sync::{oneshot, watch};
 use tracing::{info, warn};
@@ -34,6 +37,7 @@ const KEYS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a signal waits for the end of the process, after the member has ended by itself.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
+const AUTH_RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Why the daemon stops serving.
 pub(super) enum StopCause {
@@ -60,7 +64,7 @@ pub(super) async fn serve(daemon: &mut RunningDaemon, clients: Vec<Listener>) ->
     }
     tokio::select! {
         biased;
-        () = auth_switch::enable_if_asked(api, member) => {},
+        () = enable_auth_if_asked(api, member) => {},
         ended = member.ended() => return Ok(StopCause::Member(ended)),
     }
     let signalled = daemon.signalled.take().map_or_else(signals::install, Ok)?;
@@ -199,5 +203,40 @@ async fn watch_descriptors() {
         {
             warn!(used, limit, "80% of file descriptors are used");
         }
+    }
+}
+
+/// With `--enable-auth`, returns once authentication is on, and creates the user and the role `root` if they are missing.
+/// So a cluster that starts empty, or from a backup without authentication, is never open to every client. The password
+/// of an existing user stays as it is.
+pub(super) async fn enable_auth_if_asked(api: &ApiState, member: &Member) {
+    let member = member.called_by(Caller::Itself);
+    while api.options().flags.enable_auth && !member.auth_enabled() {
+        match try_to_enable_auth(&member).await {
+            Ok(()) => return info!("enabled authentication, as --enable-auth demands"),
+            // Another member has been faster, and this one has no user to continue as.
+            Err(_) if member.auth_enabled() => return,
+            Err(error) => warn!(%error, "cannot enable authentication, so the member serves no clients yet"),
+        }
+        tokio::time::sleep(AUTH_RETRY_PAUSE).await;
+    }
+}
+
+async fn try_to_enable_auth(member: &Member) -> Result<(), RpcError> {
+    // Nobody learns this password. But a user that is created without one can never get one.
+    let password = format!("{:032x}", u128::from_le_bytes(random_secret()));
+    let user = pb::AuthUserAddRequest { name: ROOT.to_owned(), password, ..Default::default() };
+    unless_done(member.user_add(user).await, errors::USER_ALREADY_EXIST)?;
+    let role = pb::AuthRoleAddRequest { name: ROOT.to_owned() };
+    unless_done(member.role_add(role).await, errors::ROLE_ALREADY_EXIST)?;
+    let grant = pb::AuthUserGrantRoleRequest { user: ROOT.to_owned(), role: ROOT.to_owned() };
+    member.user_grant_role(grant).await?;
+    member.auth_enable(pb::AuthEnableRequest {}).await.map(drop)
+}
+
+fn unless_done<T>(result: Result<T, RpcError>, done: RpcError) -> Result<(), RpcError> {
+    match result {
+        Err(error) if error != done => Err(error),
+        _ => Ok(()),
     }
 }

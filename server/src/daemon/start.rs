@@ -9,12 +9,11 @@ use super::{
     RunningDaemon,
     audit_log::{self, AuditFollower},
     bootstrap::listed,
-    forced,
+    data_dir, is_force_spent,
     keeper::{PkiKeeper, write_members},
     listeners::ListenerTasks,
-    old_store, peers_file,
     protections::ProtectionMonitor,
-    recovery, replaced, serve,
+    recovery, replaced, serve, spend_force,
     stop::{exit_after_member, log_quarantine},
     takeover::{self, MemberSetup},
     tls::{keep_renewing, open_tls, renew, watch_certificates},
@@ -95,7 +94,7 @@ pub(super) async fn start(
     log: &Log,
     connections_max: usize,
 ) -> Result<(RunningDaemon, Vec<Listener>), StartAbort> {
-    options.member.boot.force_new_cluster &= !forced::is_spent();
+    options.member.boot.force_new_cluster &= !is_force_spent();
     let budget_bytes = memory::budget_bytes(options.flags.memory_budget_bytes).map_err(refused)?;
     options.member.boot.options.overlay_bytes_max = memory::overlay_bytes_max(budget_bytes);
     options.member.request_memory_bytes_max = request_memory_bytes_max(options.flags.memory_budget_bytes);
@@ -143,7 +142,7 @@ pub(super) async fn start(
     }
     let options = data_dir_owner::check_owner(options, &dialer).await.map_err(refused)?;
     let members_file = list.map(|list| {
-        let has_old_store = old_store::exists(&options.data_dir);
+        let has_old_store = data_dir::has_old_store(&options.data_dir);
         let successions = RecoveryDir::of(&options.data_dir).successions();
         MembersFile::new(list, !options.has_member(), has_old_store, successions, dialer.clone())
     });
@@ -324,19 +323,19 @@ async fn start_member(
         }
         Err(error) => return Err(error.into()),
     }
-    forced::spend();
+    spend_force();
     if api.members_file.is_some() {
         listed::finish_founding(&options.member).await;
     }
     // A forced member forgets its old peers before it takes a write that they lack.
-    if let Err(error) = peers_file::update(&member, options.data_dir.clone()).await
+    if let Err(error) = data_dir::write_peers_file(&member, options.data_dir.clone()).await
         && options.force_new_cluster
     {
         return Err(refused(format!(
             "cannot write member/peers: {error}: check the disk, and start with the same flags again"
         )));
     }
-    tasks.spawn(peers_file::keep_current(member.clone(), options.data_dir.clone()));
+    tasks.spawn(data_dir::keep_peers_file_current(member.clone(), options.data_dir.clone()));
     AuditFollower { api: api.clone(), member: member.clone() }.start(tasks).await;
     if let Some(dir) = api.pki() {
         let keeper = PkiKeeper::new(dir.clone(), member.clone(), api.insight.clone(), options);

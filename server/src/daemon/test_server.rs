@@ -158,7 +158,7 @@ async fn run(
         Ok(Ok((mut daemon, clients))) => {
             let url =
                 clients.first().map(url_of).ok_or_else(|| io::Error::other("it has no listener for clients"));
-            super::auth_switch::enable_if_asked(&daemon.api, &daemon.member).await;
+            serve::enable_auth_if_asked(&daemon.api, &daemon.member).await;
             serve::open_to_clients(&mut daemon, clients);
             report.send(url).expect("the caller waits");
             tokio::select! {

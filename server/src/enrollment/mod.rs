@@ -6,7 +6,6 @@
 
 pub(crate) mod ca_chain;
 pub(crate) mod departure;
-pub(crate) mod former_members;
 pub(crate) mod join;
 pub(crate) mod listed_clusters;
 pub(crate) mod member_list;

@@ -7,15 +7,17 @@
 //!           3. no member hands out a proof against its own cluster.
 //! Never     stops a member: `daemon::replaced` does.
 
+use super::ca_chain;
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use cairn_core::registry::{KeyRecord, Registry};
+use cairn_core::registry::{AuthorityRecord, KeyRecord, Registry, Revocation};
 use cairn_host::security::{
     pki::{PkiDir, authority::key_id, renewal::OwnCertificate},
     tls::load::TlsError,
 };
 use rcgen::{KeyPair, PublicKeyData as _, SigningKey as _};
 use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The peer port serves the proofs here, also to a caller whose key is revoked.
 pub(crate) const PROOFS_PATH: &str = "/members/replaced";
@@ -85,6 +87,42 @@ pub(crate) fn read_proofs_except(pki: &PkiDir, cluster_id: &str) -> Result<Vec<R
 
 pub(crate) fn write_proofs(pki: &PkiDir, proofs: &[ReplacementProof]) -> Result<(), TlsError> {
     if proofs.is_empty() { pki.remove(PROOFS_FILE) } else { pki.write_json(PROOFS_FILE, &proofs) }
+}
+
+/// The file in `--pki-dir` with the members of the cluster from which `cairn init --from` has made this one. It has those
+/// that the new cluster's registry does not name, because their cluster had another CA or none.
+pub(crate) const FORMER_MEMBERS_FILE: &str = "former-members";
+
+/// The key is a peer URL.
+pub(crate) type FormerMembers = BTreeMap<String, FormerMember>;
+
+/// How to tell that member from another server at its URL.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum FormerMember {
+    /// A CA that the registry knows has issued its certificate.
+    OfInit,
+    /// It is etcd, or runs with etcd's flags.
+    WithId(u64),
+}
+
+/// Returns the peer URLs of the members that a restore has ended, and that serve the clients of this CA or of one from
+/// which it was rotated. No rotation leads from the CA of a source to that of its copy.
+pub(crate) fn recorded_peer_urls(
+    authority: &AuthorityRecord,
+    keys: &BTreeMap<String, KeyRecord>,
+) -> BTreeSet<String> {
+    let next_id = authority.next.as_ref().map(|next| &next.id);
+    let predecessors = ca_chain::predecessors(&authority.chain);
+    let is_former_peer = |key: &&KeyRecord| {
+        // Members that were lost during a rotation still serve the clients of the CA that an abort has kept.
+        let shares_clients = key.authority == authority.id
+            || Some(&key.authority) == next_id
+            || predecessors.contains(&key.authority)
+            || authority.aborted.contains(&key.authority);
+        key.is_peer && key.revocation() == Revocation::Refounded && shares_clients
+    };
+    keys.values().filter(is_former_peer).map(|key| key.machine.clone()).collect()
 }
 
 #[cfg(test)]

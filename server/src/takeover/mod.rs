@@ -29,7 +29,6 @@ mod survey;
 mod swap_plan;
 #[allow(clippy::disallowed_methods, reason = "a command serves nobody")]
 pub(crate) mod undo;
-mod warm_up;
 mod wire;
 
 pub(crate) use etcd_peer::runs_etcd;

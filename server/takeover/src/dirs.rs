@@ -9,9 +9,8 @@
 use crate::{
     DataDirs, EtcdFiles, FinishedStore, Result, TakeoverError, TakeoverRecord,
     agreement::Origin,
-    file_ops::{list_files, move_files, remove_dir, remove_file, rename, sync_dir},
+    file_ops::{MARK, list_files, move_files, remove_dir, remove_file, rename, sync_dir},
     layout::{Layout, Placement, SharedLogDir},
-    names::MARK,
     seal::Seal,
     store::{self, is_witness_store},
 };

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The operations on files and directories from which a swap and its undo are made.
+//! The file names and the durable file operations from which a swap and its undo are made.
 //!
 //! Owns      their syncs, and the path in their errors.
 //! Never     knows what a file contains.
@@ -13,6 +13,22 @@ use std::{
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
 };
+
+// These names show whether Cairn or etcd owns a data directory. Releases have stored them, so they never change.
+pub(crate) const SEAL: &str = "proxy";
+
+/// A directory in `snap` that belongs to the seal. It fails the test by which etcd begins.
+pub(crate) const GUARD: &str = ".touch";
+
+/// The empty file that makes `member` a directory of Cairn.
+pub(crate) const MARK: &str = "CAIRN";
+
+/// The directory of etcd's database.
+pub(crate) const SNAP_DIR: &str = "member/snap";
+
+/// Files outside a volume. They show that a store is missing while that volume is not mounted.
+pub(crate) const SNAP_NOTE: &str = "member/store-is-in-snap";
+pub(crate) const MEMBER_NOTE: &str = "store-is-in-member";
 
 /// Returns the files of a directory, in the order of their names. One that does not exist has none.
 pub(crate) fn list_files(dir: &Path) -> Result<Vec<PathBuf>> {

@@ -11,8 +11,7 @@
 
 use crate::{
     Result, TakeoverError,
-    file_ops::{is_link_or_mount, list_files},
-    names::{MARK, SEAL},
+    file_ops::{MARK, SEAL, is_link_or_mount, list_files},
     snap_volume::enclosing_data_dir,
     volume_notes::find_volume_note,
 };

@@ -13,7 +13,6 @@ mod error;
 mod file_ops;
 mod files;
 mod layout;
-mod names;
 mod outdated;
 mod proof;
 mod restored;

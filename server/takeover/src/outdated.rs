@@ -9,7 +9,7 @@
 //! Never     changes a file, or objects to `member.etcd`, whose name says what it is.
 
 use crate::{
-    names::{GUARD, MARK, SEAL},
+    file_ops::{GUARD, MARK, SEAL},
     restored::is_unused_restore,
     seal::read_seal_file,
     volume_notes::find_volume_note,
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
     use crate::{
         TakeoverRecord,
-        names::SNAP_NOTE,
+        file_ops::SNAP_NOTE,
         seal::{Attempt, Seal},
     };
     use std::{fs, os::unix::fs::symlink};

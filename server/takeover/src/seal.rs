@@ -13,9 +13,8 @@
 use crate::{
     DataDirs, Result, TakeoverError,
     agreement::{Acceptor, Origin},
-    file_ops::{remove_dir, remove_file, sync_dir},
+    file_ops::{GUARD, SEAL, remove_dir, remove_file, sync_dir},
     layout::{Layout, Placement},
-    names::{GUARD, SEAL},
 };
 use cairn_engine::io::{FileAccess, ReplaceOptions, TempName, replace_file};
 use prost::Message;

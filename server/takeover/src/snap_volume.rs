@@ -10,8 +10,7 @@
 
 use crate::{
     Result, TakeoverError,
-    file_ops::is_link_or_mount,
-    names::{MARK, SEAL, SNAP_DIR},
+    file_ops::{MARK, SEAL, SNAP_DIR, is_link_or_mount},
 };
 use std::path::{Path, PathBuf};
 

@@ -9,9 +9,8 @@
 
 use crate::{
     DataDirs, Result, TakeoverError,
-    file_ops::{list_files, move_files, remove_dir, remove_file, rename, sync_dir},
+    file_ops::{MARK, list_files, move_files, remove_dir, remove_file, rename, sync_dir},
     layout::{Layout, Placement, SharedLogDir, is_inside},
-    names::MARK,
     seal::Seal,
     volume_notes::remove_volume_notes,
 };

@@ -9,8 +9,7 @@
 
 use crate::{
     Result, TakeoverError,
-    file_ops::{is_link_or_mount, remove_file},
-    names::{MEMBER_NOTE, SNAP_NOTE},
+    file_ops::{MEMBER_NOTE, SNAP_NOTE, is_link_or_mount, remove_file},
     snap_volume::enclosing_data_dir,
 };
 use cairn_engine::io::{FileAccess, ReplaceOptions, replace_file};

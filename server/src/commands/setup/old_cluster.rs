@@ -11,9 +11,7 @@ use super::{
     source::Source,
     stores::{self, StoreIdentity},
 };
-use crate::enrollment::former_members::{
-    FORMER_MEMBERS_FILE, FormerMember, FormerMembers, recorded_peer_urls,
-};
+use crate::enrollment::replacement::{FORMER_MEMBERS_FILE, FormerMember, FormerMembers, recorded_peer_urls};
 use cairn_client::race;
 use cairn_core::{registry::Registry, state::members::peer_urls_of};
 use cairn_etcd::EtcdDatabase;

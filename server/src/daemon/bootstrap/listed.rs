@@ -13,7 +13,7 @@
 use super::BootstrapPlan;
 use crate::{
     config::{DaemonOptions, has_same_urls, position_by_urls},
-    daemon::{old_store, start::StartAbort},
+    daemon::{data_dir, start::StartAbort},
     enrollment::members_file::{ADMISSION_PATH, MembersFile},
 };
 use cairn_engine::io::{ReplaceOptions, replace_file};
@@ -207,7 +207,8 @@ fn log_old_store(kept: &Path, error: &str) {
 }
 
 fn keep_old_store(options: &MemberOptions) -> Result<PathBuf, String> {
-    old_store::keep(options).map_err(|error| format!("cannot set the data of this member aside: {error}"))
+    data_dir::keep_old_store(options)
+        .map_err(|error| format!("cannot set the data of this member aside: {error}"))
 }
 
 /// Sets aside the files of a member that could not be opened, after [`give_up_id`].

@@ -12,7 +12,7 @@
 
 use crate::{
     api::gate::CallerCertificate,
-    enrollment::former_members::{FormerMember, FormerMembers, recorded_peer_urls},
+    enrollment::replacement::{FormerMember, FormerMembers, recorded_peer_urls},
 };
 use cairn_client::race;
 use cairn_core::{registry::Revocation, state::members::peer_urls_of};

@@ -4,7 +4,7 @@
 //! Owns      the member's function behind each method.
 //! Never     changes a user or a role itself.
 
-use super::{ServiceResult, authorize, respond, service::service};
+use super::{ServiceResult, authorize, respond, service};
 use crate::api::grpc::auth::authenticate;
 use cairn_member::RpcError;
 use cairn_proto::etcdserverpb::*;

@@ -5,7 +5,7 @@
 //! Holds     each certificate that this member signs or revokes is logged.
 //! Never     sees the private key of a user.
 
-use super::{ServiceResult, authorize, service::service};
+use super::{ServiceResult, authorize, service};
 use crate::{
     api::grpc::{GrpcCall, status::RpcStatus},
     enrollment::membership::{MemberPki, PkiError},

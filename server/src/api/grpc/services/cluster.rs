@@ -4,7 +4,7 @@
 //! Owns      the member's function behind each method.
 //! Never     decides whether a change is safe.
 
-use super::{ServiceResult, authorize, respond, service::service};
+use super::{ServiceResult, authorize, respond, service};
 use cairn_proto::etcdserverpb::*;
 use tonic::Request;
 

@@ -6,8 +6,7 @@
 //! Never     keeps state: the candidates are keys in the store, where every client can see them.
 
 use super::{
-    DetachedStream, ServiceResult, authorize, respond_with_stream,
-    service::service,
+    DetachedStream, ServiceResult, authorize, respond_with_stream, service,
     wait_queue::{
         QueueEntry, created_at, decode_pair, delete_if_created_at, ensure_lease, first_created, first_key,
         get, key_of, op, pair_at_index, prefix_of, respond_without_code,

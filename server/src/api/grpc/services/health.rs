@@ -4,7 +4,7 @@
 //! Owns      its responses.
 //! Never     checks anything itself: `ApiState` knows whether the member serves.
 
-use super::{DetachedStream, ServiceResult, authorize, respond, respond_with_stream, service::service};
+use super::{DetachedStream, ServiceResult, authorize, respond, respond_with_stream, service};
 use cairn_host::net::transport::body::WhenUnread;
 use cairn_proto::{
     errors,

@@ -4,9 +4,7 @@
 //! Owns      the function behind each method.
 //! Never     changes a key.
 
-use super::{
-    ServiceResult, authorize, maintenance::defragment, respond, respond_with_stream, service::service,
-};
+use super::{ServiceResult, authorize, maintenance::defragment, respond, respond_with_stream, service};
 use crate::api::grpc::status::{RpcStatus, UNKNOWN};
 use cairn_host::net::transport::body::WhenUnread;
 use cairn_insight::{

@@ -4,7 +4,7 @@
 //! Owns      the function behind each method.
 //! Never     needs a quorum.
 
-use super::{ServiceResult, authorize, respond, respond_with_stream, service::service};
+use super::{ServiceResult, authorize, respond, respond_with_stream, service};
 use crate::{
     api::grpc::status::RpcStatus,
     insight::{search_audit_logs, usage},

@@ -6,8 +6,7 @@
 //! Never     keeps state: the queue is in the store, where every client can see it.
 
 use super::{
-    ServiceResult, authorize,
-    service::service,
+    ServiceResult, authorize, service,
     wait_queue::{
         QueueEntry, created_at, ensure_lease, first_key, get, key_of, op, pair_at_index, prefix_of,
         respond_without_code,

@@ -4,7 +4,7 @@
 //! Owns      the fields of `Status` (MT-2), and the health service's state during a defragmentation (MT-4).
 //! Never     touches a file.
 
-use super::{DetachedStream, ServiceResult, authorize, respond, respond_with_stream, service::service};
+use super::{DetachedStream, ServiceResult, authorize, respond, respond_with_stream, service};
 use crate::{
     ETCD_VERSION,
     api::{

@@ -19,7 +19,6 @@ mod history;
 mod insight;
 mod lock;
 mod maintenance;
-mod service;
 mod settings;
 mod wait_queue;
 
@@ -61,6 +60,42 @@ type EncodedStream = (WhenUnread, BoxStream<'static, Result<EncodedMessage, RpcS
 /// Carries a stream past tonic. An extension must be `Clone` and `Sync`.
 type StreamExtension = Arc<Mutex<Option<EncodedStream>>>;
 type HttpResponse = http::Response<tonic::body::Body>;
+
+/// Implements a trait that tonic has generated, in place of `#[tonic::async_trait]`.
+///
+/// That attribute boxes each future inside a method with lifetime bounds of its own. rustc shares no proof between
+/// such methods, so each proves again that all the daemon's state is `Send`. That would nearly double the time to
+/// compile this crate. Here a function without bounds boxes the future. A method gets no `self`, because a service has
+/// no state.
+macro_rules! service {
+    (impl $($service_trait:ident)::+ for $service:ty {
+        $(type $stream:ident = $stream_type:ty;)*
+        $($(#[$doc:meta])* async fn $method:ident(&self, $request:ident: $input:ty $(,)?) -> $output:ty $body:block)*
+    }) => {
+        impl $($service_trait)::+ for $service {
+            $(type $stream = $stream_type;)*
+
+            $($(#[$doc])*
+            fn $method<'service, 'future>(
+                &'service self,
+                request: $input,
+            ) -> futures_util::future::BoxFuture<'future, $output>
+            where
+                'service: 'future,
+                Self: 'future,
+            {
+                async fn method_body($request: $input) -> $output $body
+
+                fn boxed_body(request: $input) -> futures_util::future::BoxFuture<'static, $output> {
+                    Box::pin(method_body(request))
+                }
+
+                boxed_body(request)
+            })*
+        }
+    };
+}
+use service;
 
 /// Returns the call of a request, if its caller has the permission that its policy names.
 fn authorize<Q>(request: &Request<Q>) -> Result<Arc<GrpcCall>, RpcStatus> {

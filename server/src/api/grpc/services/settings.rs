@@ -5,7 +5,7 @@
 //! Holds     a value that no member could use, or that would stop all writes, is refused.
 //! Never     applies a value: each member does, from the registry.
 
-use super::{ServiceResult, authorize, service::service};
+use super::{ServiceResult, authorize, service};
 use crate::api::grpc::status::RpcStatus;
 use cairn_common::syntax::{format_size, nearest};
 use cairn_core::registry::{RegistryChange, SettingsChange};
