@@ -11,7 +11,7 @@ pub mod listen;
 mod router;
 pub mod web;
 
-use crate::takeover::{Takeover, undo::Undo};
+use crate::takeover::{Stage, Takeover, undo::Undo};
 use crate::telemetry::metrics::Metrics;
 use crate::{
     audit::AuditLog,
@@ -212,7 +212,8 @@ impl ApiState {
         ApiState { join: pki.map(|pki| Arc::new(JoinServer::new(pki))), gate, ..self }
     }
 
-    pub(crate) fn with_takeover(self, takeover: Option<Arc<Takeover>>, converts: bool) -> ApiState {
+    pub(crate) fn with_takeover(self, takeover: Option<Arc<Takeover>>) -> ApiState {
+        let converts = takeover.as_ref().is_some_and(|takeover| takeover.stage() != Stage::Open);
         ApiState { takeover, converts, ..self }
     }
 

@@ -1,23 +1,130 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Reports a start that failed, or a run that ended by a failure.
+//! Why a start or a run has failed, with the last log line and the exit code for each cause.
 //!
 //! Owns      the last log line, in etcd's words if it has any (BO-14), and the exit code for it.
 //! Holds     the cause is one sentence, in the line itself or in its field `error`.
 //! Never     decides whether something failed.
 
+use super::{
+    audit_log,
+    bootstrap::BootstrapError,
+    data_dir::SetAsideError,
+    data_dir_owner::DataDirError,
+    replaced::ClusterReplaced,
+    takeover::{EtcdVersionError, SwapError, SwapFailure},
+};
+use crate::api::listen::ListenError;
 use cairn_core::{boot::BootError, force::ForceError, replica::log::LogError, state::FatalError};
-use cairn_engine::Error as EngineError;
+use cairn_engine::{Error as EngineError, without_advice};
 use cairn_host::{
     log::{Log, LogLevel},
+    memory::BudgetTooSmall,
     process::exit::{DaemonExit, ExitStatus},
+    security::tls::load::TlsError,
 };
 use cairn_member::{FailureKind, MemberFailure, StartError};
+use cairn_takeover::TakeoverError;
 use serde_json::Value;
-use std::panic::Location;
+use std::{io, panic::Location, path::PathBuf};
 
 /// Follows the message about corruption that stops a member without peers.
 pub(super) const SALVAGE_ADVICE: &str =
     "; no other member has a copy: restore a backup, or run `engine surgery salvage`";
+
+/// Why a start does not lead to a running daemon.
+pub(super) enum StartAbort {
+    /// This cause has not been logged yet.
+    Failed(Box<StartFailure>),
+    Exit(DaemonExit),
+}
+
+impl<E: Into<StartFailure>> From<E> for StartAbort {
+    fn from(error: E) -> StartAbort {
+        StartAbort::Failed(Box::new(error.into()))
+    }
+}
+
+/// Why a start has failed, and what to do.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum StartFailure {
+    #[error(transparent)]
+    Budget(#[from] BudgetTooSmall),
+    #[error("--enable-console needs the path /console: choose another --rest-prefix")]
+    ConsolePath,
+    #[error(transparent)]
+    EtcdVersion(#[from] EtcdVersionError),
+    #[error(transparent)]
+    Listen(#[from] ListenError),
+    #[error(transparent)]
+    AuditLog(#[from] audit_log::OpenError),
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    #[error(transparent)]
+    Bootstrap(#[from] BootstrapError),
+    #[error("cannot handle signals: {0}")]
+    Signals(io::Error),
+    #[error(
+        "{0} is an embedded Database: make a member from it with `engine backup` and `engine restore --name`"
+    )]
+    EmbeddedDatabase(PathBuf),
+    #[error(transparent)]
+    Replaced(#[from] ClusterReplaced),
+    #[error("cannot finish an interrupted recovery: {0}")]
+    InterruptedRecovery(io::Error),
+    #[error(
+        "{dir} can be read by others, and that cannot be changed: {source}: give it to the user that runs this member"
+    )]
+    Permissions { dir: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Owner(#[from] DataDirError),
+    #[error("cannot write the data directory: {0}")]
+    FoundingToken(io::Error),
+    #[error("cannot write member/peers: {0}: check the disk, and start with the same flags again")]
+    PeersFile(io::Error),
+    #[error(transparent)]
+    SetAside(#[from] SetAsideError),
+    #[error(transparent)]
+    EtcdFiles(#[from] TakeoverError),
+    #[error(transparent)]
+    Swap(#[from] SwapFailure),
+    #[error(transparent)]
+    Member(#[from] StartError),
+    #[error("{}{SALVAGE_ADVICE}", without_advice(&.0.text))]
+    StoreDamaged(MemberFailure),
+    #[error("{}{SALVAGE_ADVICE}. If it does have peers, add their peer URLs to member/peers instead", without_advice(.0))]
+    NoPeerForRepair(BootError),
+}
+
+impl StartFailure {
+    fn status(&self) -> ExitStatus {
+        match self {
+            Self::Budget(_)
+            | Self::ConsolePath
+            | Self::EtcdVersion(_)
+            | Self::AuditLog(_)
+            | Self::Tls(_)
+            | Self::Bootstrap(_)
+            | Self::Owner(_)
+            | Self::PeersFile(_) => ExitStatus::Refused,
+            Self::Listen(_) => ExitStatus::Listen,
+            Self::Signals(_) => ExitStatus::Failed,
+            Self::EmbeddedDatabase(_) | Self::Replaced(_) => ExitStatus::DataForeign,
+            Self::InterruptedRecovery(_)
+            | Self::Permissions { .. }
+            | Self::FoundingToken(_)
+            | Self::SetAside(_) => ExitStatus::DataUnreadable,
+            Self::StoreDamaged(_) | Self::NoPeerForRepair(_) => ExitStatus::DataDamaged,
+            Self::Member(error) => status_of_start(error),
+            Self::EtcdFiles(error) => status_of_takeover(error),
+            Self::Swap(failure) => match &*failure.cause {
+                SwapError::Files(error) => status_of_takeover(error),
+                SwapError::Member(error) => status_of_start(error),
+                SwapError::Voters(_) => ExitStatus::DataForeign,
+                SwapError::ForcedWitness => ExitStatus::Refused,
+            },
+        }
+    }
+}
 
 /// Ends the process for a reason that etcd has no words for.
 pub fn report_failure(log: &Log, status: ExitStatus, text: &str) -> DaemonExit {
@@ -37,8 +144,9 @@ pub(crate) fn report_bad_config(log: &Log, text: &str) -> DaemonExit {
 }
 
 /// Reports that the member did not start. etcd uses the same words for every cause.
-pub(crate) fn report_start_failure(log: &Log, status: ExitStatus, text: &str) -> DaemonExit {
-    log.fatal("discovery failed", &fields(status, text));
+pub(super) fn report_start_failure(log: &Log, failure: &StartFailure) -> DaemonExit {
+    let status = failure.status();
+    log.fatal("discovery failed", &fields(status, &failure.to_string()));
     DaemonExit::Status(status)
 }
 
@@ -72,6 +180,15 @@ pub(super) fn status_of_start(error: &StartError) -> ExitStatus {
     }
 }
 
+fn status_of_takeover(error: &TakeoverError) -> ExitStatus {
+    match error {
+        TakeoverError::InUse(_) => ExitStatus::DataInUse,
+        TakeoverError::NoSpace { .. } => ExitStatus::DiskFull,
+        TakeoverError::Io { .. } => ExitStatus::DataUnreadable,
+        _ => ExitStatus::DataForeign,
+    }
+}
+
 /// Returns the exit code for a running member that failed.
 pub(crate) fn status_of_failure(kind: FailureKind) -> ExitStatus {
     match kind {
@@ -98,7 +215,7 @@ pub(crate) fn status_of_engine(error: &EngineError) -> ExitStatus {
 mod tests {
     use super::*;
     use cairn_engine::Corruption;
-    use std::path::{Path, PathBuf};
+    use std::path::Path;
 
     fn assert_status(error: StartError, status: ExitStatus) {
         assert_eq!(status_of_start(&error), status, "{error}");

@@ -34,7 +34,7 @@ use crate::{
         DaemonOptions,
         raw::{ConfigWarning, RawConfig},
     },
-    daemon::failure::{report_bad_config, report_failure, report_start_failure},
+    daemon::failure::{StartAbort, report_bad_config, report_failure, report_start_failure},
     telemetry::metrics,
 };
 use cairn_engine::io::install_sigbus_handler;
@@ -49,7 +49,6 @@ use cairn_host::{
 use cairn_member::Member;
 use listeners::ListenerTasks;
 use serve::StopCause;
-use start::StartAbort;
 use std::{
     panic::Location,
     sync::{
@@ -159,14 +158,16 @@ fn run(options: DaemonOptions, warnings: &[ConfigWarning], log: Log) -> DaemonEx
 async fn run_to_exit(options: DaemonOptions, log: Log, connections_max: usize) -> DaemonExit {
     let (mut daemon, clients) = match start::start(options, &log, connections_max).await {
         Ok(started) => started,
-        Err(StartAbort::Failed(status, text)) => return report_start_failure(&log, status, &text),
+        Err(StartAbort::Failed(failure)) => return report_start_failure(&log, &failure),
         Err(StartAbort::Exit(exit)) => return exit,
     };
     let cause = serve::serve(&mut daemon, clients).await;
     stop::stop(&mut daemon).await;
     match cause {
         Ok(StopCause::Signal(signal)) => DaemonExit::Signal(signal),
-        Ok(StopCause::ClusterReplaced(text)) => report_failure(&log, ExitStatus::DataForeign, &text),
+        Ok(StopCause::ClusterReplaced(cause)) => {
+            report_failure(&log, ExitStatus::DataForeign, &cause.to_string())
+        }
         Ok(StopCause::Member(ended)) => stop::exit_after_member(&daemon.api, daemon.member, &ended).await,
         Err(error) => report_failure(&log, ExitStatus::Failed, &format!("cannot handle signals: {error}")),
     }

@@ -17,21 +17,39 @@ use cairn_engine::io::{ReplaceOptions, replace_file};
 use cairn_host::run_blocking;
 use cairn_member::{Member, MemberId, printable};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use std::{fs, path::Path, time::Duration};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "this member's cluster was replaced by `cairn init --replace` at {signer}, and its data are kept: run `cairn join` \
+     with a token of the new cluster. To return to the old one, see docs/recovery.md before you remove {file}"
+)]
+pub(super) struct ClusterReplaced {
+    signer: String,
+    file: PathBuf,
+}
+
 /// Refuses the start of a member that a proof has stopped.
 #[allow(clippy::disallowed_methods, reason = "no member runs yet")]
-pub(super) fn check_not_stopped(data_dir: &Path) -> Result<(), String> {
+pub(super) fn check_not_stopped(data_dir: &Path) -> Result<(), ClusterReplaced> {
     let file = data_dir.join("member").join(REPLACED_FILE);
-    if file.exists() { Err(describe_stop(&file, &fs::read(&file).unwrap_or_default())) } else { Ok(()) }
+    if !file.exists() {
+        return Ok(());
+    }
+    let signer = printable(fs::read(&file).unwrap_or_default());
+    Err(ClusterReplaced { signer, file })
 }
 
 /// Returns why the member must stop before its first client, if it must. A silent peer costs one election timeout.
-pub(super) async fn check_at_start(api: &ApiState, member: &Member) -> Option<String> {
+pub(super) async fn check_at_start(api: &ApiState, member: &Member) -> Option<ClusterReplaced> {
     api.pki()?;
     let proof = timeout(api.options().peer_timeouts().election(), find_proof(member)).await.ok()??;
     let signer = confirm(member, proof).await?;
@@ -39,7 +57,7 @@ pub(super) async fn check_at_start(api: &ApiState, member: &Member) -> Option<St
 }
 
 /// Returns why the member must stop, once it must. Meanwhile looks for the clusters that came before this one.
-pub(super) async fn wait_for_proof(api: &ApiState, member: &Member) -> String {
+pub(super) async fn wait_for_proof(api: &ApiState, member: &Member) -> ClusterReplaced {
     let Some(pki) = api.pki().cloned() else { return std::future::pending().await };
     let former = run_blocking(move || pki.read_json(FORMER_MEMBERS_FILE)).await.unwrap_or_default();
     tokio::select! {
@@ -48,7 +66,7 @@ pub(super) async fn wait_for_proof(api: &ApiState, member: &Member) -> String {
     }
 }
 
-async fn poll_for_proof(api: &ApiState, member: &Member) -> String {
+async fn poll_for_proof(api: &ApiState, member: &Member) -> ClusterReplaced {
     loop {
         if let Some(proof) = find_proof(member).await
             && let Some(signer) = confirm(member, proof).await
@@ -96,21 +114,12 @@ async fn confirm(member: &Member, mut proof: ReplacementProof) -> Option<String>
 }
 
 #[allow(clippy::disallowed_methods, reason = "it runs on a blocking thread")]
-async fn record_stop(api: &ApiState, signer: String) -> String {
+async fn record_stop(api: &ApiState, signer: String) -> ClusterReplaced {
     let file = api.options().data_dir.join("member").join(REPLACED_FILE);
-    let description = describe_stop(&file, signer.as_bytes());
+    let replaced = ClusterReplaced { signer: printable(signer.as_bytes()), file: file.clone() };
     let write = move || replace_file(&file, signer.as_bytes(), ReplaceOptions::default());
     if let Err(error) = run_blocking(write).await {
         warn!(%error, "cannot record that the cluster was replaced, so the next start must find the proof again");
     }
-    description
-}
-
-fn describe_stop(file: &Path, signer: &[u8]) -> String {
-    format!(
-        "this member's cluster was replaced by `cairn init --replace` at {}, and its data are kept: run `cairn join` \
-         with a token of the new cluster. To return to the old one, see docs/recovery.md before you remove {}",
-        printable(signer),
-        file.display()
-    )
+    replaced
 }

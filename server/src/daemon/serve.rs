@@ -43,7 +43,7 @@ const AUTH_RETRY_PAUSE: Duration = Duration::from_millis(500);
 pub(super) enum StopCause {
     Signal(StopSignal),
     Member(EndReason),
-    ClusterReplaced(String),
+    ClusterReplaced(replaced::ClusterReplaced),
 }
 
 /// Serves clients until a signal comes or the member ends. Fails if it cannot handle signals.
@@ -57,8 +57,8 @@ pub(super) async fn serve(daemon: &mut RunningDaemon, clients: Vec<Listener>) ->
     }
     tokio::select! {
         biased;
-        stop = replaced::check_at_start(api, member) => if let Some(text) = stop {
-            return Ok(StopCause::ClusterReplaced(text));
+        stop = replaced::check_at_start(api, member) => if let Some(cause) = stop {
+            return Ok(StopCause::ClusterReplaced(cause));
         },
         ended = member.ended() => return Ok(StopCause::Member(ended)),
     }
@@ -76,7 +76,7 @@ pub(super) async fn serve(daemon: &mut RunningDaemon, clients: Vec<Listener>) ->
             Ok(StopCause::Signal(signal))
         }
         ended = member.ended() => Ok(StopCause::Member(ended)),
-        text = replaced::wait_for_proof(api, member) => Ok(StopCause::ClusterReplaced(text)),
+        cause = replaced::wait_for_proof(api, member) => Ok(StopCause::ClusterReplaced(cause)),
     }
 }
 

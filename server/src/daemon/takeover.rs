@@ -6,22 +6,24 @@
 //!           2. a member whose store takes long votes as a witness meanwhile, so writes do not wait for it.
 //! Never     serves a client from the store of a witness.
 
-use super::{start::StartAbort, stop::exit_after_member};
 use crate::{
-    api::ApiState,
     config::DaemonOptions,
-    takeover::{CallRoute, Stage, Takeover},
+    takeover::{CallRoute, DisputedVoters, Stage, Takeover, check_token_keys, data_dirs, kept_paths},
 };
-use cairn_etcd::Release;
-use cairn_host::process::{
-    exit::{DaemonExit, ExitStatus},
-    systemd,
+use cairn_etcd::{ParseReleaseError, Release};
+use cairn_host::process::systemd;
+use cairn_member::{
+    AtStart, EndReason, Member, MemberOptions, Observer, StartError, offline,
+    peer::{replication::repair::StoreReceiver, transport::dialer::PeerDialer},
 };
-use cairn_member::{AtStart, Member, MemberOptions, Observer, StartError, offline};
-use cairn_takeover::{DataDirs, FinishedStore, TakeoverError, check_database_is_current};
+use cairn_takeover::{
+    DataDirs, EtcdFiles, FinishedStore, TakeoverError, check_database_is_current, is_beside_volume,
+    is_member_missing,
+};
 use futures_util::{FutureExt as _, future::BoxFuture};
 use std::{
     fs::{self, File},
+    path::PathBuf,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -42,22 +44,48 @@ const CAMPAIGN_TIME: Duration = Duration::from_secs(3);
 
 type Building = BoxFuture<'static, Result<FinishedStore, TakeoverError>>;
 
-impl From<TakeoverError> for StartAbort {
-    fn from(error: TakeoverError) -> StartAbort {
-        let status = match error {
-            TakeoverError::InUse(_) => ExitStatus::DataInUse,
-            TakeoverError::NoSpace { .. } => ExitStatus::DiskFull,
-            TakeoverError::Io { .. } => ExitStatus::DataUnreadable,
-            _ => ExitStatus::DataForeign,
-        };
-        StartAbort::Failed(status, error.to_string())
-    }
+/// What it takes to open this member.
+pub(crate) struct MemberSetup<'a> {
+    pub options: MemberOptions,
+    pub observer: Arc<dyn Observer>,
+    /// Lets the peer port pass a peer's store to this receiver.
+    pub take_store: &'a (dyn Fn(Arc<StoreReceiver>) + Sync),
 }
 
-impl StartAbort {
-    /// Adds how an operator gets a serving cluster again.
-    pub(super) fn with_way_out(self, dirs: &DataDirs) -> StartAbort {
-        let StartAbort::Failed(status, text) = self else { return self };
+/// How the swap of this member has ended.
+pub(crate) enum SwapEnd {
+    /// The data directory has a store of Cairn with all data. `campaigns` says that the member should campaign at once.
+    Open { campaigns: bool },
+    /// The witness has ended by itself, for example because a leader has sent it a whole store.
+    WitnessEnded(Member, EndReason),
+    /// The stopped witness still holds the directory, so the process must restart.
+    Restart,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SwapError {
+    #[error(transparent)]
+    Files(#[from] TakeoverError),
+    #[error(transparent)]
+    Member(#[from] StartError),
+    #[error(transparent)]
+    Voters(#[from] DisputedVoters),
+    #[error(
+        "--force-new-cluster needs the data of a member, and this one still waits for etcd's: use another member"
+    )]
+    ForcedWitness,
+}
+
+/// Why the swap has failed, and how an operator gets a serving cluster again.
+#[derive(Debug, thiserror::Error)]
+#[error("{cause}{way_out}")]
+pub(crate) struct SwapFailure {
+    pub cause: Box<SwapError>,
+    way_out: &'static str,
+}
+
+impl SwapFailure {
+    fn new(cause: impl Into<SwapError>, dirs: &DataDirs) -> SwapFailure {
         let has_current_files = dirs.is_of_etcd() && check_database_is_current(&dirs.etcd_database()).is_ok();
         let way_out = match dirs.read_seal() {
             Ok(None) if has_current_files => ". Nothing is sealed here, so etcd can start on this directory",
@@ -67,39 +95,86 @@ impl StartAbort {
             }
             _ => "",
         };
-        StartAbort::Failed(status, text + way_out)
+        SwapFailure { cause: Box::new(cause.into()), way_out }
     }
 }
 
-pub(crate) fn check_flags(options: &DaemonOptions) -> Result<(), String> {
-    match options.flags.etcd_version.as_str() {
-        "" => Ok(()),
-        text => {
-            text.parse::<Release>().map(drop).map_err(|error| format!("--etcd-version is {text}: {error}"))
-        }
+#[derive(Debug, thiserror::Error)]
+#[error("--etcd-version is {text}: {source}")]
+pub(crate) struct EtcdVersionError {
+    text: String,
+    source: ParseReleaseError,
+}
+
+pub(crate) fn check_flags(options: &DaemonOptions) -> Result<(), EtcdVersionError> {
+    let text = &options.flags.etcd_version;
+    match text.parse::<Release>() {
+        Err(source) if !text.is_empty() => Err(EtcdVersionError { text: text.clone(), source }),
+        _ => Ok(()),
     }
 }
 
-/// What it takes to open this member.
-pub(super) struct MemberSetup {
-    pub options: MemberOptions,
-    pub observer: Arc<dyn Observer>,
+/// Completes a conversion that a crash has interrupted, and converts a directory that `etcdutl snapshot restore`
+/// created.
+pub(crate) fn convert_if_restored(options: &DaemonOptions, seed: u64) -> Result<(), TakeoverError> {
+    let dirs = data_dirs(options);
+    dirs.recover()?;
+    let begins = || info!("kept-as" = kept_paths(&dirs), "converting a data directory that etcdutl restored");
+    cairn_takeover::convert_if_restored(&dirs, seed, begins)
 }
 
-/// Returns when the data directory has a store of Cairn with all data. Returns whether this member should campaign
-/// at once.
-pub(super) async fn run(
-    api: &ApiState,
-    takeover: &Arc<Takeover>,
-    setup: MemberSetup,
-) -> Result<bool, StartAbort> {
-    let campaigns = tokio::select! {
-        result = take_over(api, takeover, setup) => result.map_err(|abort| abort.with_way_out(&takeover.dirs))?,
+/// The operator may have moved or copied the store, so this is no reason to refuse it.
+pub(crate) fn warn_of_store_off_its_volume(options: &DaemonOptions) {
+    if data_dirs(options).is_of_cairn() && is_member_missing(&options.data_dir) {
+        let advice =
+            "unless you have moved the store, it may be an old copy: stop this member, and mount the volume";
+        warn!("data-dir" = %options.data_dir.display(), advice, "member is no longer on the volume of the last start");
+    }
+}
+
+/// Warns about a store beside a `member/snap` volume. Released builds put it there, so it must keep opening.
+pub(crate) fn check_unused_volume(options: &DaemonOptions) -> Result<(), TakeoverError> {
+    if !is_beside_volume(&options.data_dir) {
+        return Ok(());
+    }
+    let member = options.data_dir.join("member");
+    let wal = options.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
+    // A start without the volumes has left that store, and the mounted WAL would look damaged to it.
+    if EtcdFiles::open(&member, &[wal]).is_ok() {
+        return Err(TakeoverError::StoreBesideEtcd(member));
+    }
+    let advice = "keep the whole data directory on a lasting disk, or replace this member with an empty one";
+    let message = "member/snap is a volume, but this member's store is outside it";
+    warn!("data-dir" = %options.data_dir.display(), advice, "{message}");
+    Ok(())
+}
+
+/// Returns the takeover that this data directory is part of, if any.
+pub(crate) fn open(
+    options: &DaemonOptions,
+    dialer: &PeerDialer,
+) -> Result<Option<Arc<Takeover>>, SwapFailure> {
+    let dirs = data_dirs(options);
+    let takeover = Takeover::open(options, dialer).map_err(|error| SwapFailure::new(error, &dirs))?;
+    if takeover.as_ref().is_some_and(|takeover| takeover.stage() != Stage::Open) {
+        check_token_keys(options).map_err(|error| SwapFailure::new(error, &dirs))?;
+    }
+    Ok(takeover.map(Arc::new))
+}
+
+/// Takes this member from etcd's files to a store of Cairn with all data.
+pub(crate) async fn swap(takeover: &Arc<Takeover>, setup: MemberSetup<'_>) -> Result<SwapEnd, SwapFailure> {
+    let end = tokio::select! {
+        end = take_over(takeover, setup) => end.map_err(|error| SwapFailure::new(error, &takeover.dirs))?,
         () = notify_when_ready(takeover) => unreachable!("it never ends"),
     };
-    takeover.dirs.remove_working_files()?;
-    takeover.set_stage(Stage::Open);
-    Ok(campaigns)
+    if let SwapEnd::Open { .. } = end {
+        // The store is in place, so the operator needs no way out.
+        let failure = |error: TakeoverError| SwapFailure { cause: Box::new(error.into()), way_out: "" };
+        takeover.dirs.remove_working_files().map_err(failure)?;
+        takeover.set_stage(Stage::Open);
+    }
+    Ok(end)
 }
 
 /// systemd, and the tool above it, swap the next member when this one says that it is ready.
@@ -112,21 +187,18 @@ async fn notify_when_ready(takeover: &Takeover) {
     std::future::pending().await
 }
 
-async fn take_over(api: &ApiState, takeover: &Arc<Takeover>, setup: MemberSetup) -> Result<bool, StartAbort> {
+async fn take_over(takeover: &Arc<Takeover>, setup: MemberSetup<'_>) -> Result<SwapEnd, SwapError> {
     if takeover.stage() != Stage::Witness
         && let Some(origin) = takeover.origin_if_alone()
     {
         let store = takeover.build_alone(&origin).await?;
         // No other member has a say in this decision, so a voter that its files miss would go on beside it.
-        if !takeover.is_sealed()
-            && !setup.options.force_new_cluster
-            && let Some(obstacle) = takeover.voter_obstacle().await
-        {
-            return Err(StartAbort::Failed(ExitStatus::DataForeign, obstacle));
+        if !takeover.is_sealed() && !setup.options.force_new_cluster {
+            takeover.check_voters().await?;
         }
         takeover.decide(&origin).await?;
         takeover.install(Some(store)).await?;
-        return Ok(false);
+        return Ok(SwapEnd::Open { campaigns: false });
     }
     let task = tokio::spawn(takeover.clone().build());
     let mut building: Building = task.map(|built| built.expect("building a store does not panic")).boxed();
@@ -151,7 +223,8 @@ async fn take_over(api: &ApiState, takeover: &Arc<Takeover>, setup: MemberSetup)
         }
         match built {
             Some(Ok(store)) => {
-                return takeover.install(Some(store)).await.map(|()| campaigns).map_err(Into::into);
+                takeover.install(Some(store)).await?;
+                return Ok(SwapEnd::Open { campaigns });
             }
             Some(misfit @ Err(TakeoverError::Misfit)) => building = std::future::ready(misfit).boxed(),
             Some(Err(error)) => return Err(error.into()),
@@ -159,20 +232,16 @@ async fn take_over(api: &ApiState, takeover: &Arc<Takeover>, setup: MemberSetup)
         }
         takeover.install(None).await?;
     }
-    serve_as_witness(api, takeover, &setup, building).await?;
-    Ok(false)
+    serve_as_witness(takeover, &setup, building).await
 }
 
 async fn serve_as_witness(
-    api: &ApiState,
     takeover: &Takeover,
-    setup: &MemberSetup,
+    setup: &MemberSetup<'_>,
     building: Building,
-) -> Result<(), StartAbort> {
+) -> Result<SwapEnd, SwapError> {
     if setup.options.force_new_cluster {
-        let text = "--force-new-cluster needs the data of a member, and this one still waits for etcd's: use another \
-                    member";
-        return Err(StartAbort::Failed(ExitStatus::Refused, text.to_owned()));
+        return Err(SwapError::ForcedWitness);
     }
     let mut options = setup.options.clone();
     options.pre_vote = true;
@@ -193,7 +262,7 @@ async fn serve_as_witness(
     let built = tokio::select! {
         built = built => built,
         // A leader whose log has moved on sends a whole store.
-        reason = witness.ended() => return Err(StartAbort::Exit(exit_after_member(api, witness, &reason).await)),
+        reason = witness.ended() => return Ok(SwapEnd::WitnessEnded(witness, reason)),
     };
     takeover.set_witness(None);
     witness.stop_by(Instant::now() + STOP_TIMEOUT).await;
@@ -201,11 +270,11 @@ async fn serve_as_witness(
     let is_released = wait_for_release(&setup.options).await;
     match built {
         Ok(store) => takeover.dirs.replace_witness_store(store)?,
-        Err(TakeoverError::Misfit) if is_released => return fetch_store(api, takeover, setup).await,
+        Err(TakeoverError::Misfit) if is_released => fetch_store(takeover, setup).await?,
         Err(TakeoverError::Misfit) => {}
         Err(error) => return Err(error.into()),
     }
-    if is_released { Ok(()) } else { Err(StartAbort::Exit(DaemonExit::Again)) }
+    Ok(if is_released { SwapEnd::Open { campaigns: false } } else { SwapEnd::Restart })
 }
 
 /// Waits until the last tasks of a stopped member have let go of its directory. Returns whether they have.
@@ -223,19 +292,19 @@ async fn wait_for_release(options: &MemberOptions) -> bool {
 
 /// Gets a whole store from a peer, as a member with a corrupt store does.
 #[allow(clippy::disallowed_methods, reason = "no member runs")]
-async fn fetch_store(api: &ApiState, takeover: &Takeover, setup: &MemberSetup) -> Result<(), StartAbort> {
+async fn fetch_store(takeover: &Takeover, setup: &MemberSetup<'_>) -> Result<(), SwapError> {
     warn!("this member's data do not lead to the newest log of etcd: it gets the store of a peer");
     takeover.dirs.remove_copy()?;
     let placeholder = offline::quarantine_store(&setup.options)?;
     let urls = takeover.other_peer_urls();
-    offline::fetch_store(&setup.options, &urls, |receiver| api.take_store(receiver)).await?;
+    offline::fetch_store(&setup.options, &urls, setup.take_store).await?;
     // The file would tell of a damage that has never been.
     fs::remove_file(&placeholder).map_err(|source| StartError::Access { dir: placeholder, source })?;
     Ok(())
 }
 
 /// Lets a member campaign without the usual wait, until there is a leader.
-pub(super) async fn hurry_election(member: Member) {
+pub(crate) async fn hurry_election(member: Member) {
     let hurry = async {
         while !member.has_leader() {
             member.advance_ticks(true, true).await;
@@ -247,13 +316,18 @@ pub(super) async fn hurry_election(member: Member) {
 }
 
 /// Runs what a takeover needs in the background. It returns when every member has a store of Cairn.
-pub(super) async fn accompany(api: Arc<ApiState>, takeover: Arc<Takeover>) {
-    let converts = api.forwarding().is_some();
+///
+/// `ready_member` is called once the member serves its clients, with the paths of etcd's files if those contradict the
+/// origin.
+pub(crate) async fn accompany(
+    takeover: Arc<Takeover>,
+    converts: bool,
+    ready_member: impl FnOnce(Vec<PathBuf>) -> Member,
+) {
     let finished = async {
         let mut routes = takeover.forwarder.routes();
         drop(routes.wait_for(|route| *route == CallRoute::Local).await);
-        let member = api.member().expect("calls are served here once the member is ready");
-        api.insight.note_diverged_paths(takeover.diverged_paths().await);
+        let member = &ready_member(takeover.diverged_paths().await);
         tokio::select! {
             () = takeover.await_members(member, converts) => {}
             never = takeover.keep_hashing_ahead(member) => match never {},

@@ -5,7 +5,11 @@
 //! Holds     it starts, serves and stops by the daemon's own code.
 //! Never     reads `ETCD_` environment variables, or sets a signal handler, a panic hook, a limit or a log subscriber.
 
-use super::{BLOCKING_TASKS_TIMEOUT, serve, start, start::StartAbort, stop};
+use super::{
+    BLOCKING_TASKS_TIMEOUT,
+    failure::{StartAbort, StartFailure},
+    serve, start, stop,
+};
 use crate::{
     api::listen::{Listener, ListenerSecurity},
     config::{
@@ -13,7 +17,7 @@ use crate::{
         raw::{Invocation, RawConfig, RawConfigError},
     },
 };
-use cairn_host::{log::Log, process::exit::ExitStatus};
+use cairn_host::log::Log;
 use std::{
     io::{self, ErrorKind},
     net::{Ipv4Addr, SocketAddr, TcpListener},
@@ -167,8 +171,10 @@ async fn run(
             }
             return stop::stop(&mut daemon).await;
         }
-        Ok(Err(StartAbort::Failed(ExitStatus::Listen, text))) => io::Error::new(ErrorKind::AddrInUse, text),
-        Ok(Err(StartAbort::Failed(_, text))) => io::Error::other(text),
+        Ok(Err(StartAbort::Failed(failure))) => match *failure {
+            StartFailure::Listen(error) => io::Error::new(ErrorKind::AddrInUse, error),
+            failure => io::Error::other(failure),
+        },
         Ok(Err(StartAbort::Exit(_))) => return,
         Err(_) => io::Error::new(ErrorKind::TimedOut, "the member found no leader: it may be one of several"),
     };

@@ -5,13 +5,9 @@
 //! Never     verifies a certificate of another party.
 
 use crate::{
-    api::TlsByRole,
+    api::{ApiState, ListenerRole, TlsByRole},
     config::{DaemonOptions, tls::TlsConfig},
-    insight::Insight,
-    telemetry::{
-        cert_expiry,
-        metrics::{CertificateRole, Metrics},
-    },
+    telemetry::{cert_expiry, metrics::CertificateRole},
 };
 use cairn_host::security::{
     pki::PkiDir,
@@ -38,7 +34,8 @@ pub(super) struct FirstRenewal {
 
 /// Renews the certificates of `--pki-dir`, because they may have expired while the member was down, or it may have
 /// moved.
-pub(super) fn renew(pki: &PkiDir, options: &DaemonOptions) -> Result<FirstRenewal, TlsError> {
+pub(super) fn renew(options: &DaemonOptions) -> Result<Option<FirstRenewal>, TlsError> {
+    let Some(pki) = options.flags.pki_dir.clone().map(PkiDir) else { return Ok(None) };
     let mut settings = pki.settings()?;
     let before = settings.member.clone();
     if let Some((_, port)) = options.advertise_client.first().and_then(|url| host_and_port_of(url)) {
@@ -52,12 +49,31 @@ pub(super) fn renew(pki: &PkiDir, options: &DaemonOptions) -> Result<FirstRenewa
         pki.set_settings(&settings)?;
     }
     let certificate_ttl = Duration::from_secs(settings.certificate_ttl_s);
-    Ok(FirstRenewal { pki: pki.clone(), certificate_ttl, error: pki.renew_and_log() })
+    let error = pki.renew_and_log();
+    Ok(Some(FirstRenewal { pki, certificate_ttl, error }))
 }
 
-pub(super) fn keep_renewing(first: FirstRenewal, insight: Arc<Insight>) {
-    insight.note_renewal(first.error);
-    tokio::spawn(first.pki.keep_renewing(first.certificate_ttl, move |error| insight.note_renewal(error)));
+/// Starts the tasks that watch for the expiry of the certificates, and that renew those of `--pki-dir`.
+pub(super) fn maintain_certificates(api: &ApiState, dialer: &PeerDialer, renewal: Option<FirstRenewal>) {
+    for (listener, role) in
+        [(ListenerRole::Client, CertificateRole::Client), (ListenerRole::Peer, CertificateRole::Peer)]
+    {
+        if let Some(tls) = api.tls_of(listener) {
+            tokio::spawn(cert_expiry::monitor(tls.clone(), role, api.metrics.clone()));
+        }
+    }
+    if api.options().dials_with_another()
+        && let Some(tls) = &dialer.tls
+    {
+        tokio::spawn(cert_expiry::monitor(tls.clone(), CertificateRole::Dialled, api.metrics.clone()));
+    }
+    if let Some(first) = renewal {
+        let insight = api.insight.clone();
+        insight.note_renewal(first.error);
+        tokio::spawn(
+            first.pki.keep_renewing(first.certificate_ttl, move |error| insight.note_renewal(error)),
+        );
+    }
 }
 
 /// Returns the hosts of all URLs that the member advertises.
@@ -76,12 +92,4 @@ fn open_one(options: &TlsConfig) -> Result<Arc<ListenerTls>, TlsError> {
         self_signed::ensure(&make.dir, &make.hosts, make.years)?;
     }
     Ok(Arc::new(ListenerTls::new(options.settings.clone())?))
-}
-
-pub(super) fn watch_certificates(secure: &TlsByRole, metrics: &Arc<Metrics>) {
-    for (tls, role) in [(&secure.client, CertificateRole::Client), (&secure.peer, CertificateRole::Peer)] {
-        if let Some(tls) = tls {
-            tokio::spawn(cert_expiry::monitor(tls.clone(), role, metrics.clone()));
-        }
-    }
 }

@@ -33,7 +33,7 @@ mod wire;
 
 pub(crate) use etcd_peer::runs_etcd;
 pub(crate) use forward::{CallRoute, FORWARDED_HEADER};
-pub(crate) use prerequisites::check_token_keys;
+pub(crate) use prerequisites::{DisputedVoters, check_token_keys};
 pub(crate) use serve::is_peer_path;
 pub(crate) use wire::Stage;
 

@@ -24,6 +24,16 @@ use tokio::time::sleep;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
+/// The names of the members on which two accounts of the voters disagree.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "etcd's member list and the Raft configuration in this member's files disagree on who votes ({}), so a swap of \
+     any member could split the cluster: if these files are current, replace each named member in turn, with an empty \
+     directory",
+    .0.join(", ")
+)]
+pub(crate) struct DisputedVoters(Vec<String>);
+
 /// etcd accepts weaker keys than Cairn does.
 pub(crate) fn check_token_keys(options: &DaemonOptions) -> Result<(), StartError> {
     if let TokenKind::Jwt(keys) = &options.auth.tokens {
@@ -47,14 +57,14 @@ pub(super) fn check_listed_members(log: &LogSummary) -> cairn_takeover::Result<(
 
 impl Takeover {
     /// Compares the voters in this member's files, from which the quorum is counted, with those that etcd lists.
-    pub(crate) async fn voter_obstacle(&self) -> Option<String> {
-        let files = self.files()?;
+    pub(crate) async fn check_voters(&self) -> Result<(), DisputedVoters> {
+        let Some(files) = self.files() else { return Ok(()) };
         let mut surveys = self.survey.subscribe();
         let urls = self.urls_to_ask();
         let is_known = |survey: &ClusterSurvey| {
             survey.etcd_members().next().is_some() || urls.iter().all(|url| survey.answers.contains_key(url))
         };
-        let survey = surveys.wait_for(is_known).await.ok()?;
+        let survey = surveys.wait_for(is_known).await.expect("the sender lives as long as `self`");
         let listed = BTreeSet::from_iter(survey.voters().map(|voter| voter.id));
         let mut disputed = BTreeSet::new();
         for set in &files.summary.voter_sets {
@@ -66,14 +76,7 @@ impl Takeover {
             let member = survey.members.iter().find(|member| member.id == *id);
             member.map_or_else(|| MemberId(*id).to_string(), name_of)
         };
-        let names = Vec::from_iter(disputed.iter().map(name)).join(", ");
-        (!disputed.is_empty()).then(|| {
-            format!(
-                "etcd's member list and the Raft configuration in this member's files disagree on who votes \
-                 ({names}), so a swap of any member could split the cluster: if these files are current, replace each \
-                 named member in turn, with an empty directory"
-            )
-        })
+        if disputed.is_empty() { Ok(()) } else { Err(DisputedVoters(disputed.iter().map(name).collect())) }
     }
 
     /// A disk may fill up while this member waits for the next swap.

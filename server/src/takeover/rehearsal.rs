@@ -194,8 +194,10 @@ impl Rehearsal<'_> {
             |survey: &ClusterSurvey| survey.members.iter().all(|member| survey.answer_of(member).is_some());
         drop(takeover.survey.subscribe().wait_for(is_complete).await);
         self.record("version", check_version(takeover, &files).await);
-        let obstacle = takeover.voter_obstacle().await;
-        let voters = obstacle.map_or_else(|| check_voters(&takeover.survey.borrow()), Err);
+        let voters = match takeover.check_voters().await {
+            Ok(()) => check_quorum(&takeover.survey.borrow()),
+            Err(disputed) => Err(disputed.to_string()),
+        };
         self.record("voters", voters);
         if takeover.survey.borrow().reports().next().is_some() {
             self.record("swapped", check_swapped_members(takeover).await);
@@ -270,7 +272,7 @@ fn own_release(takeover: &Takeover) -> Option<Release> {
     survey.versions.get(url)?.release()
 }
 
-fn check_voters(survey: &ClusterSurvey) -> CheckResult {
+fn check_quorum(survey: &ClusterSurvey) -> CheckResult {
     let running = survey.voters().filter(|member| survey.is_up(member)).count();
     let counts = format!("{running} of {} up", counted(survey.voters().count() as u64, "voter"));
     let describe = |member| {

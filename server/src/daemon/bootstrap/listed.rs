@@ -12,20 +12,27 @@
 
 use super::BootstrapPlan;
 use crate::{
+    api::ApiState,
     config::{DaemonOptions, has_same_urls, position_by_urls},
-    daemon::{data_dir, start::StartAbort},
-    enrollment::members_file::{ADMISSION_PATH, MembersFile},
+    daemon::{data_dir, failure::StartAbort},
+    enrollment::{
+        member_list::MemberList,
+        members_file::{ADMISSION_PATH, MembersFile},
+    },
 };
 use cairn_engine::io::{ReplaceOptions, replace_file};
 use cairn_host::{
-    process::exit::{DaemonExit, ExitStatus},
+    process::{RecoveryDir, exit::DaemonExit},
     run_blocking,
 };
 use cairn_member::{
     ClusterId, FailureKind, Member, MemberFailure, MemberId, MemberOptions, StartMode, offline,
     peer::{
         client::members::{CLUSTER_ID, parse},
-        transport::http::{PeerResponse, request_peer},
+        transport::{
+            dialer::PeerDialer,
+            http::{PeerResponse, request_peer},
+        },
     },
     printable,
 };
@@ -33,7 +40,7 @@ use http::{Method, StatusCode};
 use std::{
     fs, io,
     os::unix::fs::DirBuilderExt as _,
-    path::{Path, PathBuf},
+    path::Path,
     time::{Duration, Instant},
 };
 use tracing::{info, warn};
@@ -47,14 +54,10 @@ const READMISSION_TIMEOUT: Duration = Duration::from_secs(10);
 /// It has the random part of the cluster token, from the first attempt to bootstrap a cluster until that has succeeded.
 const FOUNDING_FILE: &str = "member/founding";
 
-/// Refuses the flags that name members in another way.
-pub(in crate::daemon) fn check_flags(options: &DaemonOptions, has_pki_dir: bool) -> Result<(), StartAbort> {
-    if options.initial_cluster_given.is_empty() && options.discovery.is_none() && !has_pki_dir {
-        return Ok(());
-    }
-    let text = "--members-file takes the place of --initial-cluster, of discovery, and of `cairn join` with its \
-                --pki-dir: give only one of them";
-    Err(StartAbort::Failed(ExitStatus::Refused, text.to_owned()))
+pub(super) fn open(list: MemberList, options: &DaemonOptions, dialer: &PeerDialer) -> MembersFile {
+    let has_old_store = data_dir::has_old_store(&options.data_dir);
+    let successions = RecoveryDir::of(&options.data_dir).successions();
+    MembersFile::new(list, !options.has_member(), has_old_store, successions, dialer.clone())
 }
 
 /// Returns the peer URLs of the other listed members. A member with data also starts without the file.
@@ -65,10 +68,9 @@ pub(in crate::daemon) async fn other_urls(file: &MembersFile, options: &DaemonOp
 }
 
 /// Waits until this member may bootstrap the cluster, or has been admitted to it.
-pub(in crate::daemon) async fn plan(
-    file: &MembersFile,
-    options: &DaemonOptions,
-) -> Result<BootstrapPlan, StartAbort> {
+pub(in crate::daemon) async fn plan(api: &ApiState) -> Result<BootstrapPlan, StartAbort> {
+    let file = api.members_file.as_ref().expect("only a listed member postpones its plan");
+    let options = api.options();
     // The file may be late. If the API server does not respond, `keep_current` reports that.
     file.list.refresh().await.ok();
     let mut logged_at = None::<Instant>;
@@ -206,16 +208,11 @@ fn log_old_store(kept: &Path, error: &str) {
     warn!(%path, error, "set the data aside, and joins again if it is listed; they may have writes that the cluster lacks");
 }
 
-fn keep_old_store(options: &MemberOptions) -> Result<PathBuf, String> {
-    data_dir::keep_old_store(options)
-        .map_err(|error| format!("cannot set the data of this member aside: {error}"))
-}
-
 /// Sets aside the files of a member that could not be opened, after [`give_up_id`].
 pub(in crate::daemon) fn set_aside(options: &MemberOptions, reason: &str) -> StartAbort {
-    match keep_old_store(options) {
+    match data_dir::keep_old_store(options) {
         Ok(kept) => log_old_store(&kept, reason),
-        Err(text) => return StartAbort::Failed(ExitStatus::DataUnreadable, text),
+        Err(error) => return error.into(),
     }
     match offline::clear_data_dir(options) {
         Ok(()) => StartAbort::Exit(DaemonExit::Again),
@@ -233,8 +230,8 @@ pub(in crate::daemon) async fn leave(
     // A member that has proposed or applied its own removal has the cluster's log, so the cluster has all its writes.
     let has_applied_removal = member.cluster_view().members.get(member.member_id().0).is_none();
     if !has_applied_removal && !file.list.last_departure.is_recent() {
-        let kept =
-            keep_old_store(options).map_err(|text| MemberFailure { kind: FailureKind::Other, text })?;
+        let kept = data_dir::keep_old_store(options)
+            .map_err(|error| MemberFailure { kind: FailureKind::Other, text: error.to_string() })?;
         log_old_store(&kept, reason);
     } else {
         warn!(

@@ -1,26 +1,33 @@
 // SPDX-License-Identifier: Apache-2.0
 //! How a member without a store starts: it bootstraps a cluster with others, or joins a running one.
 //!
-//! Owns      the queries to other members before the data directory is touched.
 //! Holds     1. if the others know that this member ran before, it does not begin with an empty disk (R27), because
 //!              it no longer knows its votes and acknowledged entries;
 //!           2. a member that joins gets its id and its cluster's id from the running members (BO-5);
-//!           3. nothing new begins if the member was meant to continue with its data (FN-1).
-//! Never     runs for a member that has its store: its WAL has its identity (BO-1).
+//!           3. nothing new begins if the member was meant to continue with its data (FN-1);
+//!           4. a member that has its store asks nobody, because its WAL has its identity (BO-1).
 
-pub(super) mod discovery;
 pub(super) mod listed;
 pub(crate) mod srv;
 mod token;
 
 use crate::{
-    config::{DaemonOptions, has_same_urls},
+    config::{
+        ConfigError, DaemonOptions,
+        discovery::{DiscoveryMethod, DiscoveryService, SrvDomain},
+        has_same_urls, parse_members,
+    },
+    enrollment::{
+        member_list::{ListError, MemberList},
+        members_file::MembersFile,
+    },
     takeover::{data_dirs, runs_etcd},
 };
 use ::http::{Method, StatusCode};
 use backon::{ConstantBuilder, Retryable as _};
 use bytes::Bytes;
 use cairn_core::Version;
+use cairn_host::run_blocking;
 use cairn_member::{
     ClusterId, MemberId, StartMode,
     peer::{
@@ -35,10 +42,24 @@ use std::{
     path::PathBuf,
     time::{Duration, Instant},
 };
-use tracing::debug;
+use tracing::{debug, warn};
 
 /// The pause before the others are asked again, if they do not know the new member or its listed peers yet.
 const APPLY_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How a member finds the others.
+pub(super) enum Bootstrap {
+    /// `--initial-cluster` lists them.
+    Static,
+    /// `cairn init` or `cairn join` has written that list, and the certificates of `--pki-dir`.
+    Enrolled,
+    /// SRV records in DNS list them.
+    Srv(SrvDomain),
+    /// They register under a token in another cluster.
+    Token(Box<DiscoveryService>),
+    /// `--members-file` lists them, and keeps doing so while the cluster runs.
+    MembersFile(MemberList),
+}
 
 /// How a member begins.
 pub(super) struct BootstrapPlan {
@@ -93,6 +114,19 @@ pub(super) enum BootstrapError {
         "{0} runs etcd, and Cairn cannot join etcd: let this member join with etcd, and then swap all members in place"
     )]
     JoinsEtcd(String),
+    #[error(
+        "--members-file takes the place of --initial-cluster, of discovery, and of `cairn join` with its --pki-dir: \
+         give only one of them"
+    )]
+    TwoLists,
+    #[error(transparent)]
+    MembersFile(#[from] ListError),
+    #[error(transparent)]
+    Srv(#[from] srv::SrvError),
+    #[error(transparent)]
+    Token(#[from] token::ServiceError),
+    #[error(transparent)]
+    Discovered(#[from] ConfigError),
 }
 
 impl BootstrapError {
@@ -101,8 +135,70 @@ impl BootstrapError {
     }
 }
 
-/// Decides how this member begins.
+impl Bootstrap {
+    pub(super) fn of(options: &DaemonOptions) -> Result<Bootstrap, BootstrapError> {
+        let by_flags = match options.discovery.clone() {
+            Some(DiscoveryMethod::Srv(domain)) => Bootstrap::Srv(domain),
+            Some(DiscoveryMethod::Service(service)) => Bootstrap::Token(service),
+            None if options.flags.pki_dir.is_some() => Bootstrap::Enrolled,
+            None => Bootstrap::Static,
+        };
+        let Some(list) = MemberList::of(options)? else { return Ok(by_flags) };
+        match by_flags {
+            Bootstrap::Static if options.initial_cluster_given.is_empty() => Ok(Bootstrap::MembersFile(list)),
+            _ => Err(BootstrapError::TwoLists),
+        }
+    }
+
+    /// Returns the options with the members that discovery has found, and the members file if there is one.
+    pub(super) async fn find_members(
+        self,
+        mut options: DaemonOptions,
+        dialer: &PeerDialer,
+    ) -> Result<(DaemonOptions, Option<MembersFile>), BootstrapError> {
+        let members = match self {
+            Bootstrap::Static | Bootstrap::Enrolled => return Ok((options, None)),
+            Bootstrap::MembersFile(list) => {
+                let file = listed::open(list, &options, dialer);
+                return Ok((options, Some(file)));
+            }
+            Bootstrap::Srv(_) | Bootstrap::Token(_) if options.has_member() => {
+                let message =
+                    "discovery token is ignored since cluster already initialized; valid logs are found";
+                warn!("data-dir" = %options.data_dir.display(), "{message}");
+                return Ok((options, None));
+            }
+            Bootstrap::Srv(domain) => srv::find_members(&options, &domain).await?,
+            Bootstrap::Token(service) => {
+                let members = token::register(&options, &service).await?;
+                // The token also keeps clusters apart (DI-3).
+                options.cluster_token = service.token;
+                members
+            }
+        };
+        // They are checked as if the operator had listed them. The comparison with this member's URLs may wait for DNS.
+        run_blocking(move || {
+            let initial_cluster = parse_members(&options, &members)?;
+            Ok((DaemonOptions { initial_cluster, ..options }, None))
+        })
+        .await
+    }
+}
+
+/// Decides how this member begins, before it serves its peers. Returns `None` for a listed member without data, which
+/// must answer the others while it asks them: [`listed::plan`] decides for it.
 pub(super) async fn plan(
+    options: &DaemonOptions,
+    members_file: Option<&MembersFile>,
+    dialer: &PeerDialer,
+) -> Result<Option<BootstrapPlan>, BootstrapError> {
+    if members_file.is_some_and(MembersFile::is_empty) && !options.force_new_cluster {
+        return Ok(None);
+    }
+    plan_by_flags(options, dialer).await.map(Some)
+}
+
+async fn plan_by_flags(
     options: &DaemonOptions,
     dialer: &PeerDialer,
 ) -> Result<BootstrapPlan, BootstrapError> {
