@@ -10,8 +10,9 @@ use crate::{
         DaemonOptions,
         raw::{Invocation, RawConfig, RawConfigError},
     },
-    daemon::{listeners::ListenerTasks, takeover::check_flags, tls::open_tls},
+    daemon::{listeners::ListenerTasks, tls::open_tls},
     takeover::{
+        check_flags,
         rehearsal::{Check, Rehearsal, RehearsalReport},
         undo::Undo,
     },

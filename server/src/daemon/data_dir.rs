@@ -4,9 +4,11 @@
 use super::{
     failure::{StartAbort, StartFailure},
     start::seed,
-    takeover,
 };
-use crate::{config::DaemonOptions, takeover::data_dirs};
+use crate::{
+    config::DaemonOptions,
+    takeover::{self, data_dirs},
+};
 use cairn_core::{
     PeerRecord,
     data_dir_owner::UNFINISHED_DIR,

@@ -6,14 +6,13 @@
 //! Never     decides whether something failed.
 
 use super::{
-    audit_log,
-    bootstrap::BootstrapError,
-    data_dir::SetAsideError,
-    data_dir_owner::DataDirError,
+    audit_log, bootstrap::BootstrapError, data_dir::SetAsideError, data_dir_owner::DataDirError,
     replaced::ClusterReplaced,
+};
+use crate::{
+    api::listen::ListenError,
     takeover::{EtcdVersionError, SwapError, SwapFailure},
 };
-use crate::api::listen::ListenError;
 use cairn_core::{boot::BootError, force::ForceError, replica::log::LogError, state::FatalError};
 use cairn_engine::{Error as EngineError, without_advice};
 use cairn_host::{

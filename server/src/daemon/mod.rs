@@ -19,7 +19,6 @@ mod replaced;
 mod serve;
 mod start;
 mod stop;
-pub(crate) mod takeover;
 #[allow(clippy::disallowed_methods, reason = "it serves only tests")]
 pub(crate) mod test_server;
 pub(crate) mod tls;

@@ -17,7 +17,6 @@ use super::{
     protections::ProtectionMonitor,
     recovery, replaced, serve, spend_force,
     stop::{exit_after_member, log_quarantine},
-    takeover::{self, MemberSetup, SwapEnd},
     tls,
 };
 use crate::{
@@ -28,7 +27,7 @@ use crate::{
     },
     config::{DaemonOptions, help::go_arch},
     enrollment::membership::MemberPki,
-    takeover::Takeover,
+    takeover::{self, MemberSetup, SwapEnd, Takeover},
     telemetry::{metrics::Metrics, observer::MetricsObserver},
 };
 use cairn_common::syntax::format_duration;

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Takes a member over from etcd, while the other members may still run etcd.
 //!
-//! `server/takeover/README.md` has the protocol.
+//! `steps.rs` has the order of the steps, and `server/takeover/README.md` the protocol.
 //!
 //! Owns      what this member knows of the takeover, and the seal's content.
 //! Holds     no peer learns of a promise or a decision before the seal has it.
-//! Never     opens a member, or decides a rule of the agreement: `cairn_takeover` does.
+//! Never     decides a rule of the agreement: `cairn_takeover` does.
 
 mod auth_digest;
 mod compare;
@@ -25,6 +25,7 @@ pub(crate) mod rehearsal;
 mod serve;
 mod skips;
 mod source;
+mod steps;
 mod survey;
 mod swap_plan;
 #[allow(clippy::disallowed_methods, reason = "a command serves nobody")]
@@ -33,8 +34,11 @@ mod wire;
 
 pub(crate) use etcd_peer::runs_etcd;
 pub(crate) use forward::{CallRoute, FORWARDED_HEADER};
-pub(crate) use prerequisites::{DisputedVoters, check_token_keys};
 pub(crate) use serve::is_peer_path;
+pub(crate) use steps::{
+    EtcdVersionError, MemberSetup, SwapEnd, SwapError, SwapFailure, accompany, check_flags,
+    check_unused_volume, convert_if_restored, hurry_election, open, swap, warn_of_store_off_its_volume,
+};
 pub(crate) use wire::Stage;
 
 use crate::config::DaemonOptions;
@@ -110,7 +114,7 @@ pub(crate) fn data_dirs(options: &DaemonOptions) -> DataDirs {
 }
 
 /// Lists where etcd's files are after the swap.
-pub(crate) fn kept_paths(dirs: &DataDirs) -> String {
+fn kept_paths(dirs: &DataDirs) -> String {
     join_paths(&Layout::of(dirs).kept_paths())
 }
 

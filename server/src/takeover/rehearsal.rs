@@ -6,13 +6,14 @@
 //! Never     writes outside its scratch directory, listens, or takes part in an agreement.
 
 use super::{
-    Stage, Takeover, check_files, check_token_keys,
+    Stage, Takeover, check_files,
     compare::Verdict,
     data_dirs,
     forward::client_dialers,
     members_of,
     mirror::save_snapshot,
     own_origin,
+    prerequisites::check_token_keys,
     survey::{ClusterSurvey, name_of},
     swap_plan::{PlannedSwap, plan_swaps},
     wire::Report,

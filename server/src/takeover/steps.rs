@@ -6,10 +6,11 @@
 //!           2. a member whose store takes long votes as a witness meanwhile, so writes do not wait for it.
 //! Never     serves a client from the store of a witness.
 
-use crate::{
-    config::DaemonOptions,
-    takeover::{CallRoute, DisputedVoters, Stage, Takeover, check_token_keys, data_dirs, kept_paths},
+use super::{
+    CallRoute, Stage, Takeover, data_dirs, kept_paths,
+    prerequisites::{DisputedVoters, check_token_keys},
 };
+use crate::config::DaemonOptions;
 use cairn_etcd::{ParseReleaseError, Release};
 use cairn_host::process::systemd;
 use cairn_member::{
