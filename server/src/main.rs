@@ -5,7 +5,7 @@
 //! Never     decides the meaning of a flag.
 
 use cairn::{
-    commands::{cert, setup, takeover},
+    commands::{cert, proxy, setup, takeover},
     config::{
         help,
         raw::{Invocation, RawConfig, RawConfigError},
@@ -26,28 +26,27 @@ fn main() {
     cairn_client::race::set_resolver(|authority| Box::pin(cairn_host::dns::resolve(authority)));
     let arguments: Vec<String> =
         std::env::args_os().skip(1).map(|a| a.to_string_lossy().into_owned()).collect();
-    if let Some(("cert", rest)) = arguments.split_first().map(|(first, rest)| (first.as_str(), rest)) {
-        std::process::exit(certificates(rest) as i32);
-    }
-    if arguments.first().is_some_and(|first| setup::is_command(first)) {
-        std::process::exit(setup::run(&arguments) as i32);
-    }
-    if arguments.first().is_some_and(|first| first == "takeover") {
-        std::process::exit(takeover::run(&arguments) as i32);
-    }
-    if let Err(error) = signals::end_while_starting() {
-        eprintln!("cannot handle signals: {error}");
-        std::process::exit(ExitStatus::Failed as i32);
-    }
-    let end = match arguments.first().map(String::as_str) {
-        Some("gateway" | "grpc-proxy") => cairn::commands::proxy::run(&arguments),
-        _ => member(&arguments),
+    let end = match arguments.first().map_or("", String::as_str) {
+        "cert" => DaemonExit::Status(certificates(&arguments[1..])),
+        "takeover" => DaemonExit::Status(takeover::run(&arguments)),
+        word if setup::is_command(word) => DaemonExit::Status(setup::run(&arguments)),
+        "gateway" | "grpc-proxy" => run_server(proxy::run, &arguments),
+        _ => run_server(member, &arguments),
     };
     match end {
         DaemonExit::Status(status) => std::process::exit(status as i32),
         DaemonExit::Signal(signal) => signal.end_process(),
         DaemonExit::Again => reexec(),
     }
+}
+
+/// Runs a server, which a signal ends at once until it has installed its own handler.
+fn run_server(server: fn(&[String]) -> DaemonExit, arguments: &[String]) -> DaemonExit {
+    if let Err(error) = signals::end_while_starting() {
+        eprintln!("cannot handle signals: {error}");
+        return DaemonExit::Status(ExitStatus::Failed);
+    }
+    server(arguments)
 }
 
 fn member(arguments: &[String]) -> DaemonExit {
