@@ -191,7 +191,7 @@ pub(crate) fn store_state(file: &MembersFile, running: Option<&Member>) -> Store
 pub(super) enum StoreQueryError {
     #[error("{0}")]
     Unreachable(String),
-    /// It runs 0.3.0.
+    /// It runs without `--members-file`.
     #[error("it does not report its store ({0})")]
     Unreported(StatusCode),
 }

@@ -80,9 +80,9 @@ impl ClusterSurvey {
 
     /// Returns whether this member may use another one for a ballot.
     pub(super) fn may_agree(&self, own: &Report, other: &Report) -> bool {
-        // No member can vouch for itself, and the longer log may become the origin. 0.3.0 compares nobody.
+        // No member can vouch for itself, and the longer log may become the origin.
         let last_index = |report: &Report| report.log.as_ref().map(|log| log.last_index);
-        let needs_consent = last_index(own) > last_index(other) && other.position.is_some();
+        let needs_consent = last_index(own) > last_index(other);
         let has_consent = !needs_consent || other.accepted_ids.contains(&own.member_id);
         let has_skipped = |id| self.reports().any(|(_, third)| third.skipping_ids.contains(&id));
         self.accepts(other) && has_consent && !has_skipped(own.member_id) && !has_skipped(other.member_id)
@@ -96,7 +96,7 @@ impl ClusterSurvey {
             .collect()
     }
 
-    /// Returns whether a swapped member has passed. 0.3.0 reports no position, and computes no hash.
+    /// Returns whether a swapped member has passed. One that has closed etcd's files has nothing left to compare.
     fn accepts(&self, report: &Report) -> bool {
         match self.comparisons.get(&report.member_id) {
             _ if self.has_skipped_writes(report.member_id) => false,

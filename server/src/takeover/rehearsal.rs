@@ -16,7 +16,6 @@ use super::{
     prerequisites::check_token_keys,
     survey::{ClusterSurvey, name_of},
     swap_plan::{PlannedSwap, plan_swaps},
-    wire::Report,
 };
 use crate::config::DaemonOptions;
 use backon::{ConstantBuilder, Retryable as _};
@@ -294,12 +293,6 @@ fn check_quorum(survey: &ClusterSurvey) -> CheckResult {
 /// A member that runs Cairn may be left from an earlier takeover, or have found what this one cannot see.
 async fn check_swapped_members(takeover: &Takeover) -> CheckResult {
     takeover.reported_decision().await?;
-    let is_unchecked = |(_, report): (_, &Report)| report.origin.is_none() && report.position.is_none();
-    if takeover.survey.borrow().reports().any(is_unchecked) {
-        return Err(
-            "a standby runs Cairn 0.3.0, which compares no member: restart it with this build".to_owned()
-        );
-    }
     let began = Instant::now();
     loop {
         let obstacle = first_reported_obstacle(&takeover.survey.borrow());

@@ -19,6 +19,8 @@ use http_body_util::{BodyExt as _, Limited};
 use prost::Message as _;
 
 const REQUEST_BYTES_MAX: usize = 1 << 20;
+const OLD_CALLER: &str =
+    "this member takes no part in a takeover with Cairn 0.3.0 or older: upgrade through 0.4.0\n";
 /// etcd asks each peer for a stream at this path ten times per second.
 const ETCD_STREAM_PATH: &str = "/raft/stream/";
 
@@ -38,17 +40,21 @@ impl Takeover {
         if request.cluster_id != self.cluster_id {
             return reply(StatusCode::PRECONDITION_FAILED, "cluster ID mismatch\n");
         }
+        let attempt_id = self.attempt.lock().id;
+        // Releases before 0.4.0 know no attempts, and would seal this member without a comparison.
+        if request.attempt_id == 0 && attempt_id != 0 {
+            return reply(StatusCode::PRECONDITION_FAILED, OLD_CALLER);
+        }
         if let Some(id) = request.waiting_attempt_id {
             self.note_waiting_caller(id);
         }
-        let is_for_this_attempt = [0, self.attempt.lock().id].contains(&request.attempt_id);
         let encoded = match request.step {
             Some(Step::Fetch(position)) => return self.serve_page(position).await,
             Some(Step::Hash(scope)) => self
                 .hash_files(scope)
                 .await
                 .map(|hashes| HashResponse { hash: hashes.map(|hashes| hashes.of_store) }.encode_to_vec()),
-            _ if !is_for_this_attempt => Ok(self.report().encode_to_vec()),
+            _ if request.attempt_id != attempt_id => Ok(self.report().encode_to_vec()),
             step => self.take_step(step).await.map(|report| report.encode_to_vec()),
         };
         respond(encoded)

@@ -202,25 +202,24 @@ impl Takeover {
     }
 
     pub(super) async fn finish(&self, copy: HistoryCopy, origin: &Origin) -> Result<FinishedStore> {
-        let (copy, is_proven) = self.replay(copy, origin).await?;
-        self.attempt.lock().is_proven = is_proven;
+        let copy = self.replay(copy, origin).await?;
+        self.attempt.lock().is_proven = true;
         let origin = origin.clone();
         in_thread(move || copy.finish(&origin)).await
     }
 
-    /// Brings a copy to the end of the newest Raft log. Also returns whether it was proven, which 0.3.0 does not allow.
-    async fn replay(&self, mut copy: HistoryCopy, origin: &Origin) -> Result<(HistoryCopy, bool)> {
-        let is_source = origin.source.member_id == self.member_id;
-        let source = if is_source { self.report() } else { self.call_source(origin, None).await? };
-        let hash = match source.position {
-            Some(database)
-                if !(database.compact_revision..=database.revision).contains(&copy.revisions()?.0) =>
-            {
-                return Err(TakeoverError::Misfit);
-            }
-            Some(database) => Some(self.fetch_source_hash(origin, database, copy.unproven()).await?),
-            None => None,
+    /// Brings a copy to the end of the newest Raft log, and proves it against the source's database on the way.
+    async fn replay(&self, mut copy: HistoryCopy, origin: &Origin) -> Result<HistoryCopy> {
+        let source = if origin.source.member_id == self.member_id {
+            self.report()
+        } else {
+            self.call_source_until(origin, None, require_database).await?
         };
+        let database = source.position.ok_or(TakeoverError::Misfit)?;
+        if !(database.compact_revision..=database.revision).contains(&copy.revisions()?.0) {
+            return Err(TakeoverError::Misfit);
+        }
+        let hash = self.fetch_source_hash(origin, database, copy.unproven()).await?;
         copy.expect_source(hash, source.release.parse().ok());
         let mut position = CopyPosition { revision: copy.revisions()?.0, entry_count: 0 };
         loop {
@@ -230,7 +229,7 @@ impl Takeover {
             copy = in_thread(move || copy.take_in(&page).map(|()| copy)).await?;
             position.entry_count = copy.entry_count() as u64;
             if is_last {
-                return Ok((copy, hash.is_some()));
+                return Ok(copy);
             }
         }
     }
@@ -272,6 +271,16 @@ impl Takeover {
     }
 
     async fn call_source<M: Message + Default>(&self, origin: &Origin, step: Option<Step>) -> Result<M> {
+        self.call_source_until(origin, step, Ok).await
+    }
+
+    /// Calls the source until `validate` accepts a response, or until another member can send a whole store instead.
+    async fn call_source_until<M: Message + Default>(
+        &self,
+        origin: &Origin,
+        step: Option<Step>,
+        validate: fn(M) -> Result<M, CallError>,
+    ) -> Result<M> {
         let source = &origin.source;
         let listed =
             source.members.iter().filter(|member| member.id == source.member_id).flat_map(peer_urls_of);
@@ -283,7 +292,7 @@ impl Takeover {
         let mut error = CallError::Failed("its URL is not known".to_owned());
         loop {
             for url in &urls {
-                match self.call(url, step.clone(), PAGE_TIMEOUT).await {
+                match self.call(url, step.clone(), PAGE_TIMEOUT).await.and_then(validate) {
                     Ok(response) => {
                         self.survey.send_modify(|survey| survey.is_source_silent = false);
                         return Ok(response);
@@ -304,4 +313,14 @@ impl Takeover {
             sleep(RETRY).await;
         }
     }
+}
+
+/// No copy can be proven against a source that does not report its database.
+fn require_database(source: Report) -> Result<Report, CallError> {
+    if source.position.is_none() {
+        let cause =
+            "it has closed etcd's files, or runs Cairn 0.3.0 or older: upgrade such a member through 0.4.0";
+        return Err(CallError::Failed(cause.to_owned()));
+    }
+    Ok(source)
 }

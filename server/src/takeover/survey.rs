@@ -98,7 +98,9 @@ impl ClusterSurvey {
 
     fn note_answer(&mut self, url: &str, answer: Result<Report, CallError>) {
         match answer {
-            Ok(_) | Err(CallError::Unsealed) => drop(self.swapped_urls.insert(url.to_owned())),
+            Ok(_) | Err(CallError::Unsealed | CallError::OldRelease) => {
+                self.swapped_urls.insert(url.to_owned());
+            }
             Err(CallError::Etcd) => drop(self.swapped_urls.remove(url)),
             Err(CallError::Failed(_)) => {}
         }
@@ -169,6 +171,11 @@ impl ClusterSurvey {
     }
 
     pub(crate) fn version_obstacle(&self) -> Option<String> {
+        for (url, answer) in &self.answers {
+            if let Err(error @ CallError::OldRelease) = answer {
+                return Some(format!("cannot take over together with {url}: {error}"));
+            }
+        }
         let (url, version) = self.versions.iter().find(|(_, version)| version.is_too_new())?;
         Some(format!(
             "{url} runs etcd {}, which is newer than this build knows: use a newer Cairn",
@@ -267,6 +274,10 @@ impl Takeover {
                 Ok(_) => answer = Err(CallError::Failed("it is of another cluster".to_owned())),
                 Err(error) => answer = Err(CallError::Failed(error.to_string())),
             }
+        }
+        // From 0.4.0 on, a member reports the position of its database until it knows the decision.
+        if answer.as_ref().is_ok_and(|report| report.origin.is_none() && report.position.is_none()) {
+            answer = Err(CallError::OldRelease);
         }
         let origin = self.origin();
         let reported = answer.as_ref().ok().and_then(|report| report.origin.as_ref());

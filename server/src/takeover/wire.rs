@@ -37,7 +37,7 @@ pub(super) struct PeerRequest {
     /// Without a step the caller only asks for a report.
     #[prost(oneof = "Step", tags = "2, 3, 4, 5, 6")]
     pub step: Option<Step>,
-    /// The receiver's attempt, as the caller last saw it. 0.3.0 sends zero.
+    /// The receiver's attempt, as the caller last saw it. It is zero only for a seal that 0.3.0 has written.
     #[prost(uint64, tag = "7")]
     pub attempt_id: u64,
     /// The caller's attempt, while the caller waits for a ballot.
@@ -63,7 +63,7 @@ pub(super) enum Step {
 
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct HashResponse {
-    /// It is `None` if the database does not cover the scope. 0.3.0 answers with a report, which lacks this tag.
+    /// It is `None` if the database does not cover the scope.
     #[prost(uint32, optional, tag = "20")]
     pub hash: Option<u32>,
 }
@@ -141,6 +141,8 @@ pub(super) enum CallError {
     /// It has converted a restored directory by itself, or has joined after the takeover.
     #[error("it runs Cairn, and has no seal")]
     Unsealed,
+    #[error("it runs Cairn 0.3.0 or older: upgrade it through 0.4.0")]
+    OldRelease,
     #[error("{0}")]
     Failed(String),
 }

@@ -354,8 +354,8 @@ impl HistoryCopy {
     }
 
     /// Makes the copy prove itself once it has the source's database, and replay the WAL by the rules of a release.
-    pub fn expect_source(&mut self, hash: Option<ScopedHash>, release: Option<Release>) {
-        self.source_hash = hash;
+    pub fn expect_source(&mut self, hash: ScopedHash, release: Option<Release>) {
+        self.source_hash = Some(hash);
         self.source_release = release;
     }
 

@@ -1,9 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! This build continues from each state in which a takeover by 0.3.0 leaves a directory.
+//! This build continues from each state in which a takeover by an earlier release leaves a directory.
 //!
-//! Owns      the way to stop 0.3.0 between its seal and the swap of the directories.
-//! Holds     0.3.0 itself makes every state.
-//! Never     edits a seal.
+//! The release itself makes every state, and no test edits a seal. The directories of 0.3.0 must keep opening, but only
+//! the last release may run beside this build.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,13 +12,13 @@ use cairn_tests::request::put;
 use cairn_tests::server::Server;
 use cairn_tests::tools::{self, Etcd};
 
-use super::cluster::{LAYOUTS, Layout, found, start_all, swap};
+use super::cluster::{LAYOUTS, Layout, found, start_all, swap, takeover_command};
 use super::curl;
 use super::undo::undo;
 use crate::moving::support::{Content, etcdctl, etcds, fill, members, run, until};
 
-fn programs() -> Option<(Etcd, PathBuf)> {
-    tools::etcd().zip(tools::fixture("release-0.3"))
+fn programs(release: &str) -> Option<(Etcd, PathBuf)> {
+    tools::etcd().zip(tools::fixture(release))
 }
 
 async fn filled_cluster(etcd: &Etcd, size: usize, layout: Layout) -> (Vec<Server>, Content) {
@@ -29,7 +28,7 @@ async fn filled_cluster(etcd: &Etcd, size: usize, layout: Layout) -> (Vec<Server
     (servers, content)
 }
 
-/// 0.3.0 makes the last etcd exit, so the process may have ended already.
+/// The process may have ended already.
 async fn swap_for_this_build(server: &mut Server) {
     server.kill();
     swap(server).await.expect("a swap");
@@ -43,7 +42,7 @@ fn replace_program(server: &mut Server, program: &Path) {
 
 async fn swap_for_release(server: &mut Server, released: &Path) {
     replace_program(server, released);
-    until("0.3.0 is ready", async || curl(server, "/readyz") == "ok\n").await;
+    until("the release is ready", async || curl(server, "/readyz") == "ok\n").await;
 }
 
 /// Leaves these members stopped and sealed, with etcd's files in their place.
@@ -92,7 +91,7 @@ async fn assert_all_keep_working(servers: &mut [Server], keys: &[&str]) {
 #[tokio::test]
 #[ignore = "only `cargo xtask full` runs it"]
 async fn a_takeover_that_the_release_has_sealed_is_finished_in_each_layout() {
-    let Some((etcd, released)) = programs() else { return };
+    let Some((etcd, released)) = programs("release-0.3") else { return };
     for (size, layout) in [1, 3].into_iter().flat_map(|size| LAYOUTS.map(|layout| (size, layout))) {
         println!("{size} members, {layout:?}");
         let (mut servers, content) = filled_cluster(&etcd, size, layout).await;
@@ -113,7 +112,7 @@ async fn a_takeover_that_the_release_has_sealed_is_finished_in_each_layout() {
 #[tokio::test]
 #[ignore = "only `cargo xtask full` runs it"]
 async fn a_takeover_that_the_release_has_sealed_is_undone() {
-    let Some((etcd, released)) = programs() else { return };
+    let Some((etcd, released)) = programs("release-0.3") else { return };
     let (mut servers, content) = filled_cluster(&etcd, 3, Layout::Plain).await;
     seal_by_release(&mut servers[..2], &released).await;
 
@@ -128,7 +127,7 @@ async fn a_takeover_that_the_release_has_sealed_is_undone() {
 #[tokio::test]
 #[ignore = "only `cargo xtask full` runs it"]
 async fn a_member_that_the_release_has_taken_over_keeps_its_writes_in_each_layout() {
-    let Some((etcd, released)) = programs() else { return };
+    let Some((etcd, released)) = programs("release-0.3") else { return };
     for layout in LAYOUTS {
         println!("{layout:?}");
         let (mut servers, mut content) = filled_cluster(&etcd, 1, layout).await;
@@ -155,9 +154,9 @@ async fn a_member_that_the_release_has_taken_over_keeps_its_writes_in_each_layou
 #[tokio::test]
 #[ignore = "only `cargo xtask full` runs it"]
 async fn a_rolling_restart_continues_after_one_two_or_three_swaps_by_the_release() {
-    let Some((etcd, released)) = programs() else { return };
+    let Some((etcd, released)) = programs("last-release") else { return };
     for swapped in 1..=3 {
-        println!("{swapped} swaps by 0.3.0");
+        println!("{swapped} swaps by the last release");
         let (mut servers, content) = filled_cluster(&etcd, 3, Layout::Plain).await;
         for server in &mut servers[..swapped] {
             swap_for_release(server, &released).await;
@@ -173,4 +172,23 @@ async fn a_rolling_restart_continues_after_one_two_or_three_swaps_by_the_release
         }
         assert_all_keep_working(&mut servers, &["written-through-release"]).await;
     }
+}
+
+#[tokio::test]
+#[ignore = "only `cargo xtask full` runs it"]
+async fn a_standby_before_the_last_release_fails_the_rehearsal_until_it_is_upgraded() {
+    let Some((etcd, old)) = programs("release-0.3") else { return };
+    let Some(last) = tools::fixture("last-release") else { return };
+    let (mut servers, content) = filled_cluster(&etcd, 3, Layout::Plain).await;
+    swap_for_release(&mut servers[0], &old).await;
+
+    let (code, text) = takeover_command(&servers[1], "rehearse --json");
+    assert_eq!(code, 1, "{text}");
+    assert!(text.contains("it runs Cairn 0.3.0 or older: upgrade it through 0.4.0"), "{text}");
+
+    swap_for_release(&mut servers[0], &last).await;
+    for place in [1, 2, 0] {
+        swap_for_this_build(&mut servers[place]).await;
+    }
+    servers.iter().for_each(|server| content.is_served_by(server));
 }
