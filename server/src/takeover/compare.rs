@@ -11,11 +11,11 @@ use super::{
     etcd_peer::{HASH_TIMEOUT, HashError, fetch_hash},
     in_thread,
     survey::{ClusterSurvey, name_of},
-    wire::{HashResponse, Report, Step},
+    wire::{CallError, HashResponse, Report, Step},
 };
 use cairn_etcd::DatabaseHashes;
 use cairn_proto::etcdserverpb::{self as pb, maintenance_client::MaintenanceClient};
-use cairn_takeover::{DatabasePosition, HashScope, ScopedHash};
+use cairn_takeover::{DatabasePosition, HashScope, ScopedHash, TakeoverError};
 use std::{convert::Infallible, time::Duration};
 use tokio::{
     sync::OnceCell,
@@ -47,6 +47,19 @@ pub(super) enum Verdict {
     /// Its users, its roles or its auth status contradict this member's.
     AuthDiffers,
     Failed(String),
+}
+
+/// Why the files of two swapped members cannot be compared.
+#[derive(Debug, thiserror::Error)]
+enum CompareError {
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error(transparent)]
+    OwnFiles(#[from] TakeoverError),
+    #[error("this member's files are closed")]
+    OwnFilesClosed,
+    #[error("its files have changed")]
+    OtherFilesChanged,
 }
 
 #[derive(Clone)]
@@ -367,7 +380,8 @@ impl Takeover {
                     )
                     .0
                 };
-                self.record_verdict(member_id, position, verdict.unwrap_or_else(Verdict::Failed));
+                let verdict = verdict.unwrap_or_else(|error| Verdict::Failed(error.to_string()));
+                self.record_verdict(member_id, position, verdict);
             }
         }
     }
@@ -378,7 +392,7 @@ impl Takeover {
         id: u64,
         url: &str,
         other: DatabasePosition,
-    ) -> Result<Verdict, String> {
+    ) -> Result<Verdict, CompareError> {
         let name = &self.options.name;
         if own.has_skipped_entry_of(other) || other.has_skipped_entry_of(own) {
             let [own, other] =
@@ -400,15 +414,14 @@ impl Takeover {
         }
         let Some(scope) = own.common_scope(other) else { return Ok(Verdict::Incomparable) };
         let (hashes, other_hash) = tokio::join!(self.hash_files(scope), self.fetch_file_hash(url, scope));
-        let hash =
-            hashes.map_err(|error| error.to_string())?.ok_or("this member's files are closed")?.of_store;
+        let hash = hashes?.ok_or(CompareError::OwnFilesClosed)?.of_store;
         Ok(Verdict::of_hashes(ScopedHash { scope, hash }, other_hash?, name))
     }
 
-    async fn fetch_file_hash(&self, url: &str, scope: HashScope) -> Result<u32, String> {
+    async fn fetch_file_hash(&self, url: &str, scope: HashScope) -> Result<u32, CompareError> {
         let call = self.call::<HashResponse>(url, Some(Step::Hash(scope)), HASH_TIMEOUT);
-        let response = self.while_answering(url, call).await.flatten().map_err(|error| error.to_string())?;
-        response.hash.ok_or_else(|| "its files have changed".to_owned())
+        let response = self.while_answering(url, call).await.flatten()?;
+        response.hash.ok_or(CompareError::OtherFilesChanged)
     }
 
     fn record_verdict(&self, id: u64, position: Option<DatabasePosition>, verdict: Verdict) {
@@ -437,7 +450,6 @@ fn difference_or_lag(result: Result<Verdict, HashError>) -> Result<Verdict, Hash
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::takeover::wire::CallError;
 
     #[test]
     fn a_member_consents_to_nobody_while_it_waits_for_a_late_voter() {

@@ -13,7 +13,16 @@ use tokio::time::{sleep, timeout};
 const INTERVAL: Duration = Duration::from_millis(500);
 const AUTH_REVISION_GAUGE: &str = "etcd_debugging_auth_revision ";
 
-#[derive(Clone)]
+/// The counters of all voters, of which one lacks a change.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the voters differ ({}): rehearse again, in case one only lags. If the difference stays, replace the one that \
+     differs from the majority",
+    Vec::from_iter(.0.iter().map(EtcdCounters::describe)).join("; ")
+)]
+pub(super) struct VotersDiffer(Vec<EtcdCounters>);
+
+#[derive(Clone, Debug)]
 struct EtcdCounters {
     name: String,
     revision: i64,
@@ -48,19 +57,15 @@ impl Takeover {
     /// Describes what was compared, and what was not.
     ///
     /// # Errors
-    /// The obstacle, if a member still lacks a change after `time_limit`.
-    pub(super) async fn check_convergence(&self, time_limit: Duration) -> Result<String, String> {
+    /// If a member still lacks a change after `time_limit`.
+    pub(super) async fn check_convergence(&self, time_limit: Duration) -> Result<String, VotersDiffer> {
         let earlier = self.fetch_all_counters().await;
         let began = Instant::now();
         let mut later = earlier.clone();
         while later.iter().any(|one| earlier.iter().any(|other| one.lacks_change_of(other))) {
             if began.elapsed() > time_limit {
                 later.sort_by(|one, other| one.name.cmp(&other.name));
-                return Err(format!(
-                    "the voters differ ({}): rehearse again, in case one only lags. If the difference stays, replace \
-                     the one that differs from the majority",
-                    Vec::from_iter(later.iter().map(EtcdCounters::describe)).join("; ")
-                ));
+                return Err(VotersDiffer(later));
             }
             sleep(INTERVAL).await;
             for counters in self.fetch_all_counters().await {

@@ -34,12 +34,21 @@ struct Evidence {
 }
 
 /// Why a member does not take a decision.
+#[derive(Debug)]
 enum Objection {
     /// No quorum of these members can have made it.
     Foreign,
     /// It may be this cluster's, after etcd had diverged. Its members then have the only copies of later writes.
     OtherData,
     Unproven,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("{}", .objection.describe(.reporter))]
+pub(super) struct RefusedDecision {
+    objection: Objection,
+    /// The name of the member that reports it.
+    reporter: String,
 }
 
 impl Objection {
@@ -105,10 +114,10 @@ impl Takeover {
     /// Returns the decision that another member reports, if any.
     ///
     /// # Errors
-    /// The obstacle, if that decision belongs to an earlier takeover.
-    pub(super) async fn reported_decision(&self) -> Result<Option<Origin>, String> {
+    /// If that decision belongs to an earlier takeover.
+    pub(super) async fn reported_decision(&self) -> Result<Option<Origin>, RefusedDecision> {
         let reports = Vec::from_iter(self.survey.borrow().reports().map(|(_, report)| report.clone()));
-        let mut obstacle = None;
+        let mut refused = None;
         for report in &reports {
             let Some(origin) = &report.origin else { continue };
             let Err(objection) = self.check_decision(origin, &reports).await else {
@@ -116,9 +125,10 @@ impl Takeover {
             };
             let reporter =
                 members_of(&origin.source).into_iter().find(|member| member.id == report.member_id);
-            obstacle = Some(objection.describe(&reporter.as_ref().map_or("a member".to_owned(), name_of)));
+            let reporter = reporter.as_ref().map_or("a member".to_owned(), name_of);
+            refused = Some(RefusedDecision { objection, reporter });
         }
-        obstacle.map_or(Ok(None), Err)
+        refused.map_or(Ok(None), Err)
     }
 
     async fn check_decision(&self, origin: &Origin, known: &[Report]) -> Result<(), Objection> {

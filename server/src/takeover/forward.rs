@@ -81,9 +81,19 @@ pub(crate) struct Forwarder {
     /// The client URLs of the members that can serve.
     candidates: watch::Sender<Vec<String>>,
     /// For each candidate that was tried: the id of the member that answers there, or why it is unusable.
-    identities: Mutex<BTreeMap<String, Result<u64, String>>>,
+    identities: Mutex<BTreeMap<String, Result<u64, UnusableUrl>>>,
     /// Why the last probe has failed.
     failure: Mutex<Option<String>>,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum UnusableUrl {
+    #[error("it is of cluster {0:x}")]
+    OtherCluster(u64),
+    #[error("{}", .0.message())]
+    Refused(Status),
+    #[error("it does not answer in time")]
+    TimedOut,
 }
 
 /// No flag names a certificate for calls to the client port. So this tries the member's own, and then the peers'.
@@ -350,9 +360,9 @@ impl Forwarder {
     async fn identify(&self, url: &str) {
         let identity = match timeout(self.probe_timeout, self.fetch_header(&self.channel_to(url))).await {
             Ok(Ok(header)) if header.cluster_id == self.cluster_id => Ok(header.member_id),
-            Ok(Ok(header)) => Err(format!("it is of cluster {:x}", header.cluster_id)),
-            Ok(Err(status)) => Err(status.message().to_owned()),
-            Err(_) => Err("it does not answer in time".to_owned()),
+            Ok(Ok(header)) => Err(UnusableUrl::OtherCluster(header.cluster_id)),
+            Ok(Err(status)) => Err(UnusableUrl::Refused(status)),
+            Err(_) => Err(UnusableUrl::TimedOut),
         };
         self.identities.lock().insert(url.to_owned(), identity);
         self.update_route();

@@ -51,7 +51,8 @@ impl Takeover {
                 Some(origin) => Ok(Some(origin)),
                 None => self.reported_decision().await,
             };
-            self.note_quietly(|survey| survey.decision_obstacle = decision.as_ref().err().cloned());
+            let obstacle = decision.as_ref().err().map(ToString::to_string);
+            self.note_quietly(|survey| survey.decision_obstacle = obstacle);
             if let Ok(Some(origin)) = decision {
                 self.decide(&origin).await?;
                 return Ok(origin);

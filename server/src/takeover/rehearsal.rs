@@ -26,6 +26,7 @@ use cairn_member::peer::transport::dialer::PeerDialer;
 use cairn_takeover::{DataDirs, EtcdFiles, TakeoverError, outer_wal_dir};
 use serde::Serialize;
 use std::{
+    error::Error,
     fs::File,
     path::{Path, PathBuf},
     sync::Arc,
@@ -42,8 +43,29 @@ const TRIAL_SUCCESS: &str = "the converted store has etcd's hash";
 const FOREIGN_SNAPSHOT: &str = "the snapshot has other data than this member's etcd: save a new one from this member, \
                                 and compare the members with `etcdctl endpoint hashkv --cluster`";
 
-/// What was found, or an obstacle with its remedy.
-type CheckResult = Result<String, String>;
+/// What was found, or an obstacle with its remedy. [`Rehearsal::record`] prints either.
+type CheckResult = Result<String, Box<dyn Error>>;
+
+/// Why a rehearsal cannot begin.
+#[derive(Debug, thiserror::Error)]
+enum FilesError {
+    #[error("{0} is Cairn's already")]
+    OfCairn(PathBuf),
+    #[error("{0} has no files of etcd that this user can read: give etcd's own flags, as its user")]
+    NotOfEtcd(PathBuf),
+    #[error("{0} is sealed: finish that takeover, or run `cairn takeover undo`")]
+    Sealed(PathBuf),
+    #[error(
+        "cannot get a snapshot from this member ({}): save one with `etcdctl snapshot save FILE`, and add \
+         --snapshot=FILE. A learner gives none, and needs no rehearsal",
+        .0.join("; ")
+    )]
+    NoSnapshot(Vec<String>),
+    #[error("{path}: {damage}: try a new snapshot of this member, and replace the member if that fails too")]
+    Damaged { path: PathBuf, damage: String },
+    #[error(transparent)]
+    Open(TakeoverError),
+}
 
 #[derive(Serialize)]
 pub(crate) struct Check {
@@ -85,31 +107,28 @@ impl Rehearsal<'_> {
         let dirs = data_dirs(self.options);
         match self.open_files(&dirs).await {
             Ok(files) => self.check_member(dirs, files).await,
-            Err(obstacle) => self.record("files", Err(obstacle)),
+            Err(obstacle) => self.record("files", Err(obstacle.into())),
         }
         self.report.go = self.report.checks.iter().all(|check| check.passed);
         self.report
     }
 
     fn record(&mut self, name: &'static str, result: CheckResult) {
-        let check =
-            Check { name, passed: result.is_ok(), detail: result.unwrap_or_else(|obstacle| obstacle) };
+        let passed = result.is_ok();
+        let check = Check { name, passed, detail: result.unwrap_or_else(|obstacle| obstacle.to_string()) };
         (self.on_check)(&check);
         self.report.checks.push(check);
     }
 
-    async fn open_files(&self, dirs: &DataDirs) -> Result<EtcdFiles, String> {
-        let dir = dirs.data.display();
+    async fn open_files(&self, dirs: &DataDirs) -> Result<EtcdFiles, FilesError> {
         if dirs.is_of_cairn() {
-            return Err(format!("{dir} is Cairn's already"));
+            return Err(FilesError::OfCairn(dirs.data.clone()));
         }
         if !dirs.is_of_etcd() {
-            return Err(format!(
-                "{dir} has no files of etcd that this user can read: give etcd's own flags, as its user"
-            ));
+            return Err(FilesError::NotOfEtcd(dirs.data.clone()));
         }
         if !matches!(dirs.read_seal(), Ok(None)) {
-            return Err(format!("{dir} is sealed: finish that takeover, or run `cairn takeover undo`"));
+            return Err(FilesError::Sealed(dirs.data.clone()));
         }
         let snapshot = match &self.snapshot {
             Some(snapshot) => snapshot.clone(),
@@ -118,17 +137,12 @@ impl Rehearsal<'_> {
         let open = async || dirs.open_with_snapshot(&snapshot);
         let retries = ConstantBuilder::new().with_delay(POLL).with_max_times(LOG_READS_MAX);
         open.retry(retries).sleep(sleep).await.map_err(|error| match error {
-            TakeoverError::Damaged { path, damage } => {
-                format!(
-                    "{}: {damage}: try a new snapshot of this member, and replace the member if that fails too",
-                    path.display()
-                )
-            }
-            error => error.to_string(),
+            TakeoverError::Damaged { path, damage } => FilesError::Damaged { path, damage },
+            error => FilesError::Open(error),
         })
     }
 
-    async fn download_snapshot(&self) -> Result<PathBuf, String> {
+    async fn download_snapshot(&self) -> Result<PathBuf, FilesError> {
         let path = self.scratch.join("snapshot.db");
         let listened = self.options.listen_client.iter().map(ToString::to_string);
         let urls = Vec::from_iter(listened.chain(self.options.advertise_client.clone()));
@@ -145,11 +159,7 @@ impl Rehearsal<'_> {
             }
         }
         causes.dedup();
-        Err(format!(
-            "cannot get a snapshot from this member ({}): save one with `etcdctl snapshot save FILE`, and add \
-             --snapshot=FILE. A learner gives none, and needs no rehearsal",
-            causes.join("; ")
-        ))
+        Err(FilesError::NoSnapshot(causes))
     }
 
     async fn check_member(&mut self, dirs: DataDirs, files: EtcdFiles) {
@@ -164,14 +174,14 @@ impl Rehearsal<'_> {
         if self.options.force_new_cluster && files.summary.members.len() > 1 {
             self.record(
                 "flags",
-                Err("--force-new-cluster would split this member from the others: remove it".to_owned()),
+                Err("--force-new-cluster would split this member from the others: remove it".into()),
             );
         }
         if !self.options.flags.take_over_etcd {
-            self.record("flags", Err("--take-over-etcd=false refuses the directory: remove it".to_owned()));
+            self.record("flags", Err("--take-over-etcd=false refuses the directory: remove it".into()));
         }
         if let Err(error) = check_token_keys(self.options) {
-            self.record("flags", Err(error.to_string()));
+            self.record("flags", Err(error.into()));
         }
 
         let scratch = DataDirs { data: self.scratch.to_owned(), wal: None, ..dirs };
@@ -196,7 +206,7 @@ impl Rehearsal<'_> {
         self.record("version", check_version(takeover, &files).await);
         let voters = match takeover.check_voters().await {
             Ok(()) => check_quorum(&takeover.survey.borrow()),
-            Err(disputed) => Err(disputed.to_string()),
+            Err(disputed) => Err(disputed.into()),
         };
         self.record("voters", voters);
         if takeover.survey.borrow().reports().next().is_some() {
@@ -221,12 +231,12 @@ impl Rehearsal<'_> {
 }
 
 /// etcd still runs, so the remedy for its WAL differs from that after a swap.
-fn trial_obstacle(error: TakeoverError) -> String {
+fn trial_obstacle(error: TakeoverError) -> Box<dyn Error> {
     match error {
         TakeoverError::Replay(cause @ ReplayError::Undecidable { .. }) => {
-            format!("{cause}: disarm any alarm, write one key, and rehearse again with a new snapshot")
+            format!("{cause}: disarm any alarm, write one key, and rehearse again with a new snapshot").into()
         }
-        error => error.to_string(),
+        error => error.into(),
     }
 }
 
@@ -238,18 +248,20 @@ fn wal_reminder(dirs: &DataDirs) -> Option<String> {
 }
 
 fn described(result: cairn_takeover::Result<()>, success: &str) -> CheckResult {
-    result.map(|()| success.to_owned()).map_err(|error| error.to_string())
+    result.map(|()| success.to_owned()).map_err(Into::into)
 }
 
 async fn check_version(takeover: &Takeover, files: &EtcdFiles) -> CheckResult {
     let release = takeover.learn_release().await;
     if let Some(obstacle) = takeover.survey.borrow().version_obstacle() {
-        return Err(obstacle);
+        return Err(obstacle.into());
     }
     if let Some((named, running)) = release.zip(own_release(takeover))
         && named != running
     {
-        return Err(format!("this member runs etcd {running}, and --etcd-version says {named}: correct it"));
+        return Err(
+            format!("this member runs etcd {running}, and --etcd-version says {named}: correct it").into()
+        );
     }
     let tables = files.tables();
     let may_matter =
@@ -283,7 +295,7 @@ fn check_quorum(survey: &ClusterSurvey) -> CheckResult {
     let down =
         String::from_iter(survey.members.iter().filter(|member| !survey.is_up(member)).filter_map(describe));
     if survey.spare_voters(|member| survey.is_up(member)) < 0 {
-        return Err(format!("{counts}{down}: start a majority, or fix the way to their peer ports"));
+        return Err(format!("{counts}{down}: start a majority, or fix the way to their peer ports").into());
     }
     // A leader of etcd 3.5 does not finish its shutdown while a peer accepts connections and never answers.
     let advice = if down.is_empty() { "" } else { ". If its process hangs, kill it before the first swap" };
@@ -298,7 +310,7 @@ async fn check_swapped_members(takeover: &Takeover) -> CheckResult {
         let obstacle = first_reported_obstacle(&takeover.survey.borrow());
         match obstacle {
             None => return Ok("the members that run Cairn report no obstacle".to_owned()),
-            Some(obstacle) if began.elapsed() > OBSTACLE_TIME => return Err(obstacle),
+            Some(obstacle) if began.elapsed() > OBSTACLE_TIME => return Err(obstacle.into()),
             Some(_) => sleep(POLL).await,
         }
     }
@@ -322,7 +334,7 @@ async fn check_client_port(takeover: &Takeover) -> CheckResult {
     };
     if timeout(OBSTACLE_TIME, works).await.is_err() {
         let failure = || format!("etcd serves no read: {}", forwarder.failure().unwrap_or_default());
-        return Err(forwarder.obstacle(takeover.member_id).unwrap_or_else(failure));
+        return Err(forwarder.obstacle(takeover.member_id).unwrap_or_else(failure).into());
     }
     let limit = if forwarder.auth_enabled() {
         ", except those whose user is named only by a certificate"
@@ -338,9 +350,9 @@ async fn check_hashes(takeover: &Takeover) -> CheckResult {
         let obstacle = takeover.survey.borrow().comparison_obstacle();
         match obstacle {
             Some(_) if clear_at.elapsed() > OBSTACLE_TIME && is_foreign_snapshot(takeover) => {
-                return Err(FOREIGN_SNAPSHOT.to_owned());
+                return Err(FOREIGN_SNAPSHOT.into());
             }
-            Some(obstacle) if clear_at.elapsed() > OBSTACLE_TIME => return Err(obstacle),
+            Some(obstacle) if clear_at.elapsed() > OBSTACLE_TIME => return Err(obstacle.into()),
             Some(_) => {}
             None => clear_at = Instant::now(),
         }
@@ -357,7 +369,7 @@ async fn check_changes(takeover: &Takeover) -> CheckResult {
     while takeover.forwarder.usable_members().is_empty() && began.elapsed() < OBSTACLE_TIME {
         sleep(POLL).await;
     }
-    takeover.check_convergence(OBSTACLE_TIME).await
+    Ok(takeover.check_convergence(OBSTACLE_TIME).await?)
 }
 
 /// Returns whether the snapshot has other data than the running etcd of its own member.

@@ -12,14 +12,17 @@ use bytes::Bytes;
 use cairn_host::net::transport::body::ResponseBody;
 use cairn_member::peer::{
     client::members::fetch_members,
-    transport::{dialer::PeerDialer, http::request_peer},
+    transport::{
+        dialer::{ConnectError, PeerDialer},
+        http::request_peer,
+    },
 };
 use cairn_proto::etcdserverpb as pb;
 use cairn_takeover::{DataDirs, Result, Seal, TakeoverError, UndoState, UndoStep, UndoVote, next_undo_step};
 use futures_util::future::join_all;
 use http::{Method, Response, StatusCode};
 use parking_lot::Mutex;
-use prost::Message;
+use prost::{DecodeError, Message};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs::File,
@@ -54,16 +57,33 @@ pub(crate) struct Undo {
     _lock: Option<File>,
 }
 
+/// Why a member has not answered in a round.
+#[derive(Debug, thiserror::Error)]
+enum NoVote {
+    #[error("it has no peer URL")]
+    NoUrl,
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
+    #[error(transparent)]
+    Decode(#[from] DecodeError),
+    #[error("another member answers at {0}")]
+    OtherMember(String),
+    #[error("it has stopped answering")]
+    Silent,
+    #[error("Cairn still runs there")]
+    StillRunning,
+}
+
 /// The other members, and what they have answered in one round.
 #[derive(Default)]
 struct UndoRound {
     members: BTreeMap<u64, pb::Member>,
-    answers: BTreeMap<u64, Result<UndoVote, String>>,
+    answers: BTreeMap<u64, Result<UndoVote, NoVote>>,
 }
 
 impl UndoRound {
     fn votes(&self) -> Vec<Option<UndoVote>> {
-        self.members.keys().map(|id| self.answers.get(id)?.clone().ok()).collect()
+        self.members.keys().map(|id| self.answers.get(id)?.as_ref().ok().cloned()).collect()
     }
 
     fn describe_missing(&self) -> String {
@@ -191,8 +211,10 @@ impl Undo {
     async fn ask_all(&self, round: &mut UndoRound) {
         let questions = round.members.values().map(async |member| (member.id, self.ask(member).await));
         for (id, answer) in join_all(questions).await {
-            round.answers.insert(id, answer.clone().map(|report| report.vote));
-            self.add_members(round, answer.map(|report| report.members).unwrap_or_default());
+            if let Ok(report) = &answer {
+                self.add_members(round, report.members.clone());
+            }
+            round.answers.insert(id, answer.map(|report| report.vote));
         }
     }
 
@@ -202,32 +224,30 @@ impl Undo {
         }
     }
 
-    async fn ask(&self, member: &pb::Member) -> Result<UndoReport, String> {
-        let mut cause = "it has no peer URL".to_owned();
+    async fn ask(&self, member: &pb::Member) -> Result<UndoReport, NoVote> {
+        let mut cause = NoVote::NoUrl;
         for url in &member.peer_urls {
             match self.ask_url(url, member.id).await {
                 Ok(report) if (report.cluster_id, report.member_id) == (self.cluster_id, member.id) => {
                     return Ok(report);
                 }
-                Ok(_) => cause = format!("another member answers at {url}"),
+                Ok(_) => cause = NoVote::OtherMember(url.clone()),
                 Err(error) => cause = error,
             }
         }
         Err(cause)
     }
 
-    async fn ask_url(&self, url: &str, member_id: u64) -> Result<UndoReport, String> {
+    async fn ask_url(&self, url: &str, member_id: u64) -> Result<UndoReport, NoVote> {
         let Undo { dialer, request_timeout: timeout, .. } = self;
-        let response = request_peer(dialer, url, Method::GET, UNDO_PATH, &[], Bytes::new(), *timeout).await;
-        let response = response.map_err(|error| error.to_string())?;
+        let response = request_peer(dialer, url, Method::GET, UNDO_PATH, &[], Bytes::new(), *timeout).await?;
         if response.status == StatusCode::OK {
-            return UndoReport::decode(response.body).map_err(|error| error.to_string());
+            return Ok(UndoReport::decode(response.body)?);
         }
-        if !runs_etcd(dialer, url, *timeout).await.ok_or("it has stopped answering")? {
-            return Err("Cairn still runs there".to_owned());
+        if !runs_etcd(dialer, url, *timeout).await.ok_or(NoVote::Silent)? {
+            return Err(NoVote::StillRunning);
         }
-        let (members, cluster_id) =
-            fetch_members(dialer, url, *timeout).await.map_err(|error| error.to_string())?;
+        let (members, cluster_id) = fetch_members(dialer, url, *timeout).await?;
         let vote = UndoVote { state: UndoState::Unsealed.into(), attempt_id: 0 };
         Ok(UndoReport { cluster_id, member_id, vote, members })
     }
