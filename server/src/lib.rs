@@ -2,10 +2,6 @@
 //! Cairn, a distributed key-value store that speaks the etcd v3 API.
 //!
 //! A program's tests can run a server with [`TestServer`].
-//!
-//! Owns      the daemon: a running member, and its service for clients.
-//! Holds     the invariants at the top of each module's file.
-//! Never     decides the meaning of a request: `cairn-core` does.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "a test may block"))]
 

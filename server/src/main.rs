@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The `cairn` binary.
-//!
-//! Owns      the allocator, and the path from arguments to an exit code.
-//! Never     decides the meaning of a flag.
 
 use cairn::{
     commands::{cert, proxy, setup, takeover},

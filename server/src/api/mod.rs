@@ -3,7 +3,6 @@
 //!
 //! Owns      [`ApiState`], the state for serving requests.
 //! Holds     no request reaches the member before it is ready. Liveness checks and metrics already work before.
-//! Never     binds a socket.
 
 pub(crate) mod gate;
 pub mod grpc;

@@ -3,7 +3,6 @@
 //!
 //! Owns      the split between gRPC, the paths of peers, and plain HTTP.
 //! Holds     a listener serves only what its role allows, over either version of HTTP.
-//! Never     reads a body.
 
 use super::{ApiState, ListenerRole, RemoteClient, gate, grpc, web};
 use crate::{enrollment::members_file::ADMISSION_PATH, insight, takeover};

@@ -3,7 +3,6 @@
 //!
 //! Owns      the last log line, in etcd's words if it has any (BO-14), and the exit code for it.
 //! Holds     the cause is one sentence, in the line itself or in its field `error`.
-//! Never     decides whether something failed.
 
 use super::{
     audit_log, bootstrap::BootstrapError, data_dir::SetAsideError, data_dir_owner::DataDirError,

@@ -3,7 +3,6 @@
 //!
 //! Owns      one runtime for each CPU, and the order in which listeners close.
 //! Holds     a connection belongs to one thread, so its requests never wait for another one.
-//! Never     reads a request.
 
 use crate::api::{ApiState, ListenerRole, listen::Listener};
 use cairn_host::log::Log;

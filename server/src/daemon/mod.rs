@@ -3,7 +3,6 @@
 //!
 //! Owns      the limits of the process, and its three phases: start, serve, stop (SD rules).
 //! Holds     a daemon that has started also goes through its stop, whatever ends it.
-//! Never     serves a request itself.
 
 mod audit_log;
 pub(crate) mod bootstrap;

@@ -3,7 +3,6 @@
 //!
 //! Owns      the moment at which it is ready, and the tasks that run in the background from then on.
 //! Holds     the init system is notified that the daemon is ready only after the listeners for clients have started.
-//! Never     serves a request itself.
 
 use super::{RunningDaemon, replaced};
 use crate::{

@@ -3,7 +3,6 @@
 //!
 //! Owns      the order of the start: addresses, directory, certificates, cluster, member.
 //! Holds     nothing is written to a data directory before every address is bound.
-//! Never     accepts a client: `serve` does.
 
 use super::{
     RunningDaemon,

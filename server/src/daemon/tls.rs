@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The daemon's certificates at its start.
-//!
-//! Owns      the loading of all TLS settings, and the tasks that renew them and watch for their expiry.
-//! Never     verifies a certificate of another party.
 
 use crate::{
     api::{ApiState, ListenerRole, TlsByRole},

@@ -1,8 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The certificates by which earlier CAs cross-sign the present one. They are the evidence of its rotations.
 //!
-//! Owns      what such a chain says, and the copy of it in `--pki-dir`.
-//! Never     verifies a signature: a chain comes from this machine's own files.
+//! It never verifies a signature: a chain comes from this machine's own files.
 
 use cairn_core::registry::authority_id;
 use cairn_host::security::pki::{PkiDir, ca_chain};

@@ -4,7 +4,6 @@
 //! Owns      the syntax of the file, and the replica count of `--members-statefulset`, which overrules its length. The
 //!           kubelet updates a mounted file a minute late, but stops a surplus pod at once.
 //! Holds     a StatefulSet that is deleted or scaled to zero excludes no member.
-//! Never     changes the membership.
 
 use crate::{
     config::DaemonOptions,

@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! How a key is enrolled in a cluster of `cairn init`: a machine's by a join token, and a user's by a request.
-//!
-//! Owns      what needs both the directory of `--pki-dir` and a running member.
-//! Never     authorizes a connection: `api::gate` does.
 
 pub(crate) mod ca_chain;
 pub(crate) mod departure;

@@ -12,7 +12,6 @@
 //!           4. a learner that has announced its stop is not promoted. One that was promoted just before waits as a voter;
 //!           5. the quorum must hold without it both now and once the surplus members have left, which they may do at
 //!              any moment.
-//! Never     decides when a member may leave: `departure` does.
 
 use super::{
     departure::{is_last_known_as_surplus, leave_if_excluded, members_at, replicated_index},

@@ -8,7 +8,6 @@
 //! Holds     1. a member without a leader counts only if it names this cluster as one that it has succeeded. So a stray
 //!              volume with a high revision stops nothing;
 //!           2. the file names this member's cluster, and means nothing to a later store in the same directory.
-//! Never     asks another member: `listed_clusters` does.
 
 use cairn_engine::io::{ReplaceOptions, replace_file};
 use cairn_host::process::{SKIPPED_REVISIONS, StoreState};

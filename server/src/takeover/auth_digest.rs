@@ -1,8 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Compares the users and roles in two databases of etcd. `HashKV` leaves them out.
 //!
-//! Owns      the digest, and the rule that distinguishes a member that has missed a change from one that lags.
-//! Never     covers a password, because each member of etcd 3.4 salts its own hash.
+//! It never covers a password, because each member of etcd 3.4 salts its own hash.
 
 use cairn_takeover::EtcdFiles;
 use prost::Message;

@@ -7,7 +7,6 @@
 //! Owns      the evidence for and against such a decision.
 //! Holds     a decision that no quorum confirms is taken only if nothing contradicts it, and a store that comes from it
 //!           has the hash of this member's database.
-//! Never     seals a directory.
 
 use super::{
     Takeover,

@@ -3,7 +3,6 @@
 //!
 //! Owns      when such a hash is computed, and how a swapped member finds it in a report.
 //! Holds     there is at most one hash for each member, in memory.
-//! Never     compares two hashes: `decision` does.
 
 use super::{Takeover, survey::name_of, wire::EarlyHash};
 use cairn_member::{Caller, Member};

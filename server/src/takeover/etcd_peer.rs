@@ -1,8 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Requests that a running etcd serves at its peer port, where it needs no authentication and no quorum.
 //!
-//! Owns      the paths and their JSON.
-//! Never     sends a message of etcd's Raft.
+//! It never sends a message of etcd's Raft.
 
 use bytes::Bytes;
 use cairn_core::Version;

@@ -3,7 +3,6 @@
 //!
 //! Owns      when a member that cannot serve by itself counts as ready, and the count of voters that may fail.
 //! Holds     a member is ready only if the next one can be swapped.
-//! Never     asks a member: it reads the last survey.
 
 use super::{
     Takeover,

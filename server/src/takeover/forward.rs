@@ -4,7 +4,6 @@
 //! Owns      the channel, the certificate that it presents, and whether the members behind it work.
 //! Holds     1. a client never gets the permissions of this member's certificate;
 //!           2. no call goes to a URL before that has answered with this cluster's id.
-//! Never     reads a call: `api::grpc::takeover` does.
 
 use crate::config::DaemonOptions;
 use cairn_client::{Channel, ConnectionOptions, Dialer, Endpoint, Io};

@@ -3,7 +3,6 @@
 //!
 //! Owns      the checks of the JWT keys, of the voters, of the free disk space, and of HTTP/2 at the peer URLs.
 //! Holds     a peer URL that this member cannot reach at all is no obstacle, because a NAT may hide it from itself.
-//! Never     opens etcd's files.
 
 use super::{
     Takeover, in_thread,

@@ -3,7 +3,6 @@
 //!
 //! Owns      that verdict, and the file that keeps its evidence: the last positions of the other members.
 //! Holds     a restart loses at most the last second of evidence, because the only healthy member may be down by then.
-//! Never     asks a member: `progress` does.
 
 use super::{
     Takeover,

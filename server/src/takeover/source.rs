@@ -5,7 +5,6 @@
 //! Holds     1. the member with the newest Raft log needs no other one for its store;
 //!           2. a member promises nothing before it knows that its own WAL can be replayed;
 //!           3. a store has had the hash of the source's database before the Raft log is applied to it.
-//! Never     puts the store into place.
 
 use super::{
     Takeover,

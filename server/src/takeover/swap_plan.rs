@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The order in which an operator swaps the members of a cluster, and what each swap does.
-//!
-//! Owns      those sentences.
-//! Never     asks a member.
 
 use super::survey::{ClusterSurvey, name_of};
 use serde::Serialize;

@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What members send each other during a takeover, at one path of the peer port.
-//!
-//! Owns      the messages, and how a response distinguishes Cairn from etcd.
-//! Never     retries.
 
 use super::{Takeover, auth_digest::AuthDigest};
 use cairn_member::{peer::transport::http::request_peer, printable};

@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Why a takeover cannot go on.
-//!
-//! Owns      the texts, each with its cause and the next step.
-//! Never     chooses an exit code.
 
 use cairn_core::state::FatalError;
 use cairn_etcd::{LoadError, ReplayError};

@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The file names and the durable file operations from which a swap and its undo are made.
-//!
-//! Owns      their syncs, and the path in their errors.
-//! Never     knows what a file contains.
 
 use crate::{Result, TakeoverError};
 use cairn_engine::io::parent_of;

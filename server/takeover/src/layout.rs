@@ -7,7 +7,6 @@
 //!
 //! Owns      that choice, and the paths that follow from it.
 //! Holds     the choice never changes once a file has moved.
-//! Never     changes a file.
 
 use crate::{
     Result, TakeoverError,

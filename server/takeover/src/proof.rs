@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What members compare, to show that they have the same data.
-//!
-//! Owns      the scope of a hash, and which scopes two databases have in common.
-//! Never     computes a hash.
 
 use prost::Message;
 

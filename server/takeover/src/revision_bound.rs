@@ -6,7 +6,6 @@
 //!
 //! Owns      which entries can make no revision.
 //! Holds     the bound is never too low: an entry in doubt counts.
-//! Never     checks a permission or a comparison.
 
 use cairn_etcd::log::EtcdEntry;
 use cairn_proto::etcdserverpb::{InternalRaftRequest, TxnRequest, request_op::Request};

@@ -8,7 +8,6 @@
 //! Owns      the bytes of the seal, and the order in which its parts come and go.
 //! Holds     1. etcd is kept out before a promise is durable;
 //!           2. the seals of all releases can be read. Those of 0.3.0 have no attempt.
-//! Never     decides what the seal says.
 
 use crate::{
     DataDirs, Result, TakeoverError,

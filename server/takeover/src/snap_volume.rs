@@ -6,7 +6,6 @@
 //!
 //! Owns      the way from the directory that the operator names to that volume, and back.
 //! Holds     the answer does not change during a takeover, or when the volume is copied into a plain directory.
-//! Never     changes a file.
 
 use crate::{
     Result, TakeoverError,

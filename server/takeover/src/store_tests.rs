@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What the last step of a copy may cost, because clients wait for it.
-//!
-//! Owns      a copy whose newest changes would compress well.
-//! Never     measures time: it counts dictionaries.
 
 use super::*;
 use crate::agreement::LogSummary;

@@ -4,7 +4,6 @@
 //! Owns      that decision, and the error message of a refusal.
 //! Holds     1. the CA key alone grants no access: a certificate needs a recorded key, under its recorded name;
 //!           2. a certificate of the operator's own CA needs no record.
-//! Never     waits, or knows a connection.
 
 use cairn_core::registry::{KeyRecord, Registry, authority_id};
 use cairn_host::security::pki::authority::key_id;

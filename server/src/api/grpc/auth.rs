@@ -4,7 +4,6 @@
 //! Owns      where to look for a token (AU-23), its precedence over a certificate (AU-31), and the audit line for a
 //!           failed login.
 //! Holds     no password and no token is logged.
-//! Never     compares a password: the member does.
 
 use super::status::RpcStatus;
 use super::{CallMetadata, GrpcCall};

@@ -3,7 +3,6 @@
 //!
 //! Owns      the bytes before and after the pairs.
 //! Holds     the message has exactly the bytes that prost would write for a `RangeStreamResponse`.
-//! Never     decides where a chunk ends.
 
 use super::writer::StreamMessage;
 use bytes::{Buf, BufMut, Bytes};

@@ -4,7 +4,6 @@
 //! Owns      the handler of each route.
 //! Holds     every direct unary handler begins with `UnaryRequest::decode`, which refuses a caller without the
 //!           permission.
-//! Never     does the work itself.
 
 use super::{
     GrpcCall,

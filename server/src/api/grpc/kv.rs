@@ -7,7 +7,6 @@
 //!              responses;
 //!           2. a compressed response is made as a whole. If it is too large for that, or finds no memory, it is
 //!              sent uncompressed.
-//! Never     reads the store.
 
 use super::{
     GrpcCall, UnaryResponse,

@@ -4,7 +4,6 @@
 //! Owns      the message as a list of parts with known lengths, and its encoding in pieces.
 //! Holds     1. the joined pieces are exactly the bytes that prost would write;
 //!           2. pairs are only read after the client has read the ones before, and if the memory budget allows it.
-//! Never     knows the structure of a message: its caller writes it from its end to its beginning.
 
 use super::message::{HEAD_BYTES, frame_header};
 use super::pieces::Piece;

@@ -3,8 +3,6 @@
 //!
 //! Owns      a single member that is made to forget its leader. It could not lose it otherwise.
 //! Holds     the tests check the response to such a call, and how long an open stream continues.
-//! Never     opens a socket: a call begins from its headers, and the test limits a stream with the same function as a
-//!           real call.
 
 use super::{
     CallMetadata, CallRecorder, GrpcCall,

@@ -7,7 +7,6 @@
 //! Owns      the renewals of a stream that are under way.
 //! Holds     1. responses have the order of their requests (LEASE-11), and the first error ends the stream;
 //!           2. each stream may always have one renewal. The others are bounded for the stream and for the process.
-//! Never     decides whether a lease is alive.
 
 use super::{GrpcCall, message::RequestStream, observed::StreamLoad, status::RpcStatus};
 use cairn_proto::{

@@ -5,7 +5,6 @@
 //! Holds     1. the `Bytes` fields of a message are slices of the buffer that received it;
 //!           2. a message that is too large is refused by its header, before it is received or decompressed;
 //!           3. [`RequestStream::next`] may be dropped at any await and called again.
-//! Never     knows a service.
 
 use super::reader::MessageReader;
 use super::status::{INTERNAL, RESOURCE_EXHAUSTED, RpcStatus, UNIMPLEMENTED};

@@ -3,7 +3,6 @@
 //!
 //! Owns      their names, and the form of `grpc-timeout`.
 //! Holds     of two fields with one name, the first counts.
-//! Never     copies a value.
 
 use super::status::{INTERNAL, RpcStatus};
 use http::HeaderMap;

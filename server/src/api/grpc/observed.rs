@@ -3,7 +3,6 @@
 //!
 //! Owns      the moments at which a unary call and a stream are counted.
 //! Holds     a call whose client leaves is counted too.
-//! Never     decides what is sampled or logged.
 
 use super::{GrpcCall, status::RpcStatus};
 use crate::{

@@ -6,7 +6,6 @@
 //!              leaves first;
 //!           2. if the message cannot be completed, the stream is reset, so the client never takes a part for the
 //!              whole.
-//! Never     interprets the content.
 
 use super::recorder::CallRecorder;
 use bytes::Bytes;

@@ -3,7 +3,6 @@
 //!
 //! Owns      the index by path.
 //! Holds     every RPC of `cairn_proto::policy` has a route, and no other path has one.
-//! Never     decodes a request.
 
 use cairn_proto::{
     methods::{self, Method},

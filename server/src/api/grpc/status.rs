@@ -1,8 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The result of a call: a code and a text.
 //!
-//! Owns      the numbers of the codes.
-//! Never     defines an error message: `cairn_proto::errors` has those that clients compare.
+//! It never defines an error message: `cairn_proto::errors` has those that clients compare.
 
 pub use crate::telemetry::metrics::CODES;
 use cairn_core::limits::rate::RateExceeded;

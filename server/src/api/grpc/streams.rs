@@ -4,7 +4,6 @@
 //! Owns      the events that end a stream from outside.
 //! Holds     a stream ends when its deadline passes, and an endless one when the process stops. If it requires a
 //!           leader, it also ends after three election timeouts without one, or with a hung disk, unless a peer serves it.
-//! Never     knows a service.
 
 use super::{
     GrpcCall,

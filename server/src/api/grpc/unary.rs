@@ -6,7 +6,6 @@
 //!              and a large one that must wait for memory;
 //!           2. a request keeps its reservation until it is done, and a large response leaves only with one;
 //!           3. this code exists once, and not once for each method.
-//! Never     handles a method.
 
 use super::{
     GrpcCall,

@@ -3,7 +3,6 @@
 //!
 //! Owns      one reservation for all of them, and the cost of each.
 //! Holds     a watcher is reserved before it is created, and for as long as the hub keeps it.
-//! Never     creates or ends a watcher. It follows the requests and the responses of the stream.
 
 use cairn_host::memory::{Account, MemoryPool, Reservation};
 use cairn_proto::{etcdserverpb::WatchCreateRequest, serve::WatchResponse};

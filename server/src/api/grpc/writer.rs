@@ -6,7 +6,6 @@
 //!           2. while its connection has used up its share, a stream makes no message. So only one message of a
 //!              connection waits for memory, and that is a watch's, whose events other streams usually share;
 //!           3. each batch has a buffer of its own, so an idle stream keeps nothing of a large one.
-//! Never     knows a service.
 
 use super::message::{BATCH_BYTES, EncodedMessage, HEAD_BYTES, MessageEncoding, RawCodec, frame_header};
 use super::observed::StreamLoad;

@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Takes an accepted connection to the router.
-//!
-//! Owns      its socket options, the choice between plain and TLS, and the settings of HTTP/2.
-//! Never     reads a request.
 
 use super::ListenerSecurity;
 use crate::api::gate::{CallerCertificate, GatedConnection};

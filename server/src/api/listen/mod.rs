@@ -4,7 +4,6 @@
 //! Owns      the listening sockets, and the limit on their connections.
 //! Holds     1. an address in use is found before the data directory is touched;
 //!           2. a socket file is never removed while a process still answers on it.
-//! Never     reads from a connection.
 
 mod connection;
 

@@ -4,7 +4,6 @@
 //! Owns      the share of an address, and the time for which a call waits for a permit.
 //! Holds     1. calls that may last for ever have permits of their own, so they never hold up one that ends;
 //!           2. an address takes no more permits than it leaves free.
-//! Never     makes a call.
 
 use parking_lot::Mutex;
 use std::{collections::HashMap, sync::Arc, time::Duration};

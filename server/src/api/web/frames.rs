@@ -4,7 +4,6 @@
 //! Owns      the order of a client's frames, their mask, and the size of a message.
 //! Holds     no frame is ever whole in memory, so a socket keeps nothing of a large message. The `WebSocket` of
 //!           `tungstenite` allocates what a header announces, and keeps it.
-//! Never     parses or formats a header: `tungstenite` does.
 
 use super::{local_call::internal, requests::TextSource};
 use bytes::{Buf as _, Bytes};

@@ -6,7 +6,6 @@
 //!           2. a large response is translated while the client reads it. If it fails in the middle of a message, the
 //!              response breaks off, so the client never takes a part for the whole;
 //!           3. each message of a stream is a chunk of its own, because etcd3gw parses each chunk as one value.
-//! Never     knows a field of a message: `cairn-json` does.
 
 use super::{
     JSON,

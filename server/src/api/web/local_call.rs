@@ -7,7 +7,6 @@
 //!              which `api` has removed unless the certificate counts (AU-32, S03);
 //!           3. the connection's account pays for the call, and each request comes with its reservation;
 //!           4. a call without a timeout ends when its client stops sending, because that client may be gone.
-//! Never     opens a connection.
 
 use super::{call_limiter::CallPermit, requests::PaidRequest, text::CountedText, upload::reserve};
 use crate::api::{

@@ -6,7 +6,6 @@
 //!              all of them;
 //!           2. a short body is read to its end before the response, because a client that is still sending may lose
 //!              the response.
-//! Never     interprets the body of a request: the paths behind `api` do.
 
 pub(super) mod api;
 mod call_limiter;

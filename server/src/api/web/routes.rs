@@ -3,7 +3,6 @@
 //!
 //! Owns      the paths of each route, and the flags that switch it off.
 //! Holds     a listener serves only the routes whose policies name its port.
-//! Never     serves a request.
 
 use super::{console, health, plain};
 use crate::{

@@ -5,7 +5,6 @@
 //! Holds     1. text above [`FREE_BYTES`] is counted until it is sent. The response from which it is made has waited
 //!              for memory, and the next one waits for this text;
 //!           2. a connection that holds nothing gets a page at once, so that metrics can show a full budget.
-//! Never     interprets the text.
 
 use bytes::Bytes;
 use cairn_host::{

@@ -5,7 +5,6 @@
 //! Holds     1. no more than [`FREE_TEXT_BYTES`] of a body are read before it has a reservation;
 //!           2. a refused body is still read to its end, within bounds. Otherwise the connection or the stream is
 //!              reset while the client sends, and curl loses the response.
-//! Never     interprets a body.
 
 use bytes::{Buf, Bytes};
 use cairn_host::{

@@ -5,7 +5,6 @@
 //! Owns      the handshake, the places where a browser can put a token (S26), and the session.
 //! Holds     1. a session runs in its connection's task, so it counts as that connection and ends with the listener;
 //!           2. it makes no response while one is unsent, and ends like any HTTP/1 connection that is not read.
-//! Never     parses a frame of WebSocket: `frames` does.
 
 use super::{
     frames::{FrameReader, FrameWriter},

@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The Auth service: logins, users and roles.
-//!
-//! Owns      the member's function behind each method.
-//! Never     changes a user or a role itself.
 
 use super::{ServiceResult, authorize, respond, service};
 use crate::api::grpc::auth::authenticate;

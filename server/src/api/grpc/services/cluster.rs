@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The Cluster service: lists and changes the members.
-//!
-//! Owns      the member's function behind each method.
-//! Never     decides whether a change is safe.
 
 use super::{ServiceResult, authorize, respond, service};
 use cairn_proto::etcdserverpb::*;

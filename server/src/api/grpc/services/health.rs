@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The gRPC health service. It knows one service name, the empty one.
-//!
-//! Owns      its responses.
-//! Never     checks anything itself: `ApiState` knows whether the member serves.
 
 use super::{DetachedStream, ServiceResult, authorize, respond, respond_with_stream, service};
 use cairn_host::net::transport::body::WhenUnread;

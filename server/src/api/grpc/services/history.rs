@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Cairn's own service for the times of revisions, for continuous backups, and for erasures.
-//!
-//! Owns      the function behind each method.
-//! Never     changes a key.
 
 use super::{ServiceResult, authorize, maintenance::defragment, respond, respond_with_stream, service};
 use crate::api::grpc::status::{RpcStatus, UNKNOWN};

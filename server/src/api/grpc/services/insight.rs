@@ -1,8 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Cairn's own service for the cluster's diagnostic data (facts), the sizes of prefixes, and the audit log.
 //!
-//! Owns      the function behind each method.
-//! Never     needs a quorum.
+//! It never needs a quorum.
 
 use super::{ServiceResult, authorize, respond, respond_with_stream, service};
 use crate::{

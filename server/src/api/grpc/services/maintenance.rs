@@ -1,8 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The Maintenance service: status, alarms, hashes, snapshots and the like.
 //!
-//! Owns      the fields of `Status` (MT-2), and the health service's state during a defragmentation (MT-4).
-//! Never     touches a file.
+//! It owns the fields of `Status` (MT-2), and the health service's state during a defragmentation (MT-4).
 
 use super::{DetachedStream, ServiceResult, authorize, respond, respond_with_stream, service};
 use crate::{

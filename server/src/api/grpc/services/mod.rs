@@ -8,7 +8,6 @@
 //! Holds     1. a server gets only a whole, uncompressed message that has its reservation. `unary` and `streams` apply
 //!              deadlines, rate limits, metrics and the memory budget as for any other call;
 //!           2. a service has no state, so it reaches the member only through a call that has the permission.
-//! Never     reads from a client, or writes to one.
 
 mod auth;
 mod certificates;

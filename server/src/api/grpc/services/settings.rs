@@ -3,7 +3,6 @@
 //!
 //! Owns      the function behind its method.
 //! Holds     a value that no member could use, or that would stop all writes, is refused.
-//! Never     applies a value: each member does, from the registry.
 
 use super::{ServiceResult, authorize, service};
 use crate::api::grpc::status::RpcStatus;

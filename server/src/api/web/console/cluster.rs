@@ -3,7 +3,6 @@
 //!
 //! Owns      which facts each of them shows.
 //! Holds     they show the same facts and the same diagnosis as `cairnctl status`.
-//! Never     evaluates a value: the diagnosis does.
 
 use super::{PageFrame, PageRequest, PageResult, RenderMemory, data_page, plot::Plot, redirect};
 use askama::Template;

@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Reads kind and name from the objects that kube-apiserver stores.
-//!
-//! Owns      the few fields of Kubernetes' two encodings that this needs.
-//! Never     decodes the rest of an object.
 
 use bytes::Bytes;
 use cairn_member::printable;

@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The fields of a URL's query or of a form. They are bytes, because keys are.
-//!
-//! Owns      their encoding, in both directions.
-//! Never     refuses a field: a page ignores what it does not know.
 
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode, percent_encode};

@@ -3,7 +3,6 @@
 //!
 //! Owns      the key in the path, the parameters, and the conditions.
 //! Holds     a parameter or a condition that would have no effect is refused, so a typing mistake changes no data.
-//! Never     makes a call.
 
 use bytes::Bytes;
 use cairn_proto::keys::end_of_prefix;
