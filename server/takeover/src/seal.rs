@@ -43,7 +43,7 @@ pub struct TakeoverRecord {
     pub arrived_ids: Vec<u64>,
 }
 
-/// Further fields of the seal. Their tags follow those of [`TakeoverRecord`], which is released.
+/// Further fields of the seal. Their tags follow those of [`TakeoverRecord`], which 0.3.0 stored alone.
 #[derive(Clone, PartialEq, Message)]
 pub struct Attempt {
     /// A random number that distinguishes this seal from any other of the member. It is zero in a seal of 0.3.0.

@@ -310,7 +310,6 @@ pub fn stored_auth(pairs: Vec<(Bytes, Bytes)>) -> Result<Auth, FatalError> {
 /// The state machine that committed entries are applied to.
 pub struct State {
     store: Store,
-    /// This lock and those of the timeline and the history are std's, because released signatures name their type.
     lessor: Arc<Mutex<Lessor>>,
     cluster: ClusterView,
     auth: Auth,

@@ -13,4 +13,6 @@ mod tests;
 
 pub use account::{Account, Reservation};
 pub use budget::{MemoryBudget, MemoryPool, PoolStats};
-pub use limit::{BudgetTooSmall, budget_bytes, default_budget_bytes, overlay_bytes_max, request_memory_bytes_max};
+pub use limit::{
+    BudgetTooSmall, budget_bytes, default_budget_bytes, overlay_bytes_max, request_memory_bytes_max,
+};

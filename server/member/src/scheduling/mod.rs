@@ -8,5 +8,4 @@ pub(crate) mod fair_semaphore;
 pub(crate) mod hashing;
 pub(crate) mod inbox;
 pub(crate) mod pacing;
-pub(crate) mod runtime;
 pub(crate) mod scans;

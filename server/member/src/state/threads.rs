@@ -5,10 +5,7 @@
 //! Holds     the data directory stays locked while a thread runs.
 //! Never     restarts what has panicked.
 
-use crate::{
-    scheduling::runtime::thread_binder,
-    state::{Lifecycle, shared::SharedState},
-};
+use crate::state::{Lifecycle, shared::SharedState};
 use cairn_scheduler::stage::{NextTurn, Runner, Stage};
 use std::sync::Arc;
 
@@ -23,9 +20,7 @@ pub(crate) fn spawn(
 ) -> std::io::Result<std::thread::JoinHandle<()>> {
     let life = shared.life.clone();
     let disk = shared.disk.clone();
-    let bind_thread = thread_binder();
     std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-        bind_thread();
         life.catch_panic(name, run);
         // The directory stays locked as long as the thread runs, whichever parts it has.
         drop(disk);

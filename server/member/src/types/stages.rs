@@ -9,7 +9,6 @@ use parking_lot::Mutex;
 use std::{
     collections::VecDeque,
     ops::Range,
-    panic::{RefUnwindSafe, UnwindSafe},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -66,10 +65,6 @@ impl StageTimes {
 
 #[derive(Clone)]
 pub struct Stopwatch(Arc<Mutex<StopwatchState>>);
-
-// The released type had both from the standard library's lock.
-impl UnwindSafe for Stopwatch {}
-impl RefUnwindSafe for Stopwatch {}
 
 struct StopwatchState {
     stage: RequestStage,

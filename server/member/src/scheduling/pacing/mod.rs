@@ -10,7 +10,6 @@ mod histogram;
 
 pub(crate) use controller::LatencySource;
 
-use super::runtime::thread_binder;
 use cairn_host::process::protections::{self, Protection};
 use controller::{LatencyTotals, PaceController, SOURCES};
 use histogram::{BUCKETS, LatencyHistogram, bucket_of};
@@ -127,9 +126,7 @@ pub(crate) fn spawn_background<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<oneshot::Receiver<T>> {
     let (to, result) = oneshot::channel();
-    let bind_thread = thread_binder();
     thread::Builder::new().name(name.to_owned()).spawn(move || {
-        bind_thread();
         // On Linux this changes only the calling thread. If a sandbox forbids it, the rests still protect clients.
         let lowered =
             getpriority_process(Some(getpid())).and_then(|own| setpriority_process(None, own + NICENESS));
