@@ -5,7 +5,6 @@
 //! Holds     1. the checkpoints that the puts cause are timed separately;
 //!           2. memory comes from the allocator that the daemon uses;
 //!           3. reads are timed twice: from the tree alone, and with 100,000 later puts in the overlay.
-//! Never     decides whether a figure is good.
 
 use std::time::Duration;
 

@@ -3,7 +3,6 @@
 //!
 //! Owns      the sizes: a million entries, with values of 512 bytes in an append tree and of 45 in an ordered one.
 //! Holds     pages are verified before the clock starts, except in benches named "first touch".
-//! Never     decides whether a figure is good.
 
 use std::hint::black_box;
 use std::ops::Bound;

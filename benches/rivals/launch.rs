@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `cargo bench -p cairn-rivals`: builds the comparison in `peers`, and runs it.
 //!
-//! Owns      the start of a program from a separate workspace.
 //! Holds     arguments after `--` reach the comparison unchanged, and its exit code is returned.
 //! Never     builds a rival as part of the main workspace: a hundred crates and a C library stay out of its lock
 //!           file, lint and tests.

@@ -4,7 +4,6 @@
 //!
 //! Owns      that file, and random keys.
 //! Holds     reads work like a server's: one map, and each page is verified when it is first touched.
-//! Never     measures.
 
 pub mod cputime;
 

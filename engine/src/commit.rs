@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What names a commit and a checkpoint.
 //!
-//! Owns      their numbers, and the metadata that a commit carries.
 //! Holds     the two numbers have types of their own, because they count different things.
 //! Never     depends on another module: the file format and the views both use these types.
 

@@ -5,8 +5,6 @@
 //! below it. [`embedded::RevisionStore`] is a durable list of values. [`Db`] lets you define your own trees, and leaves
 //! durability and isolation to you.
 //! <!--
-//! Owns      the store ([`Db`]) and its WAL.
-//! Holds     the invariants at the head of each file; I1 to I6 are in `checkpointer.rs`.
 //! Never     knows Raft or requests. Only [`embedded`], the owner for applications that embed the engine, starts a
 //!           thread or reads a clock.
 //! -->

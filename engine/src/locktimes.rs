@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Measures how long locks are held that a reader or the writer may wait for.
 //!
-//! Owns      the statistics of each such lock, and the measurement of one hold.
 //! Holds     1. time comes from the store's owner: without a stopwatch, holds are counted but not measured;
 //!           2. a hold that walks entries also counts them, so a test can bound its length without a clock.
 //! Never     takes a lock.

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The options of a store and their defaults.
 //!
-//! Owns      the options, and the steps in which the tree file grows.
 //! Never     changes after the store is opened.
 
 use std::sync::Arc;

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Pages: the unit of trees and files, and the traits through which trees read and write them.
 //!
-//! Owns      page numbers, pointers to nodes, the root of a tree, and the two traits between trees and files.
 //! Holds     1. a page number fits 48 bits, and page 0 is never part of a tree;
 //!           2. a pointer and a root have one encoding, of a fixed size.
 //! Never     opens a file or looks inside a node.

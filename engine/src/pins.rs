@@ -3,7 +3,6 @@
 //!
 //! Owns      the list of a store's pins, and the choice of those to let go.
 //! Holds     a pin that was let go returns an error, and never a checkpoint whose pages may be reused.
-//! Never     reads a page or a clock.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};

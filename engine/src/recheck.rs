@@ -6,7 +6,6 @@
 //!
 //! Owns      the pages that this thread has verified since it entered [`rechecking`].
 //! Holds     a page that it forgets is only verified once more.
-//! Never     reads a page.
 
 use std::cell::Cell;
 

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What the owner of a store declares: its trees, and the identity of its data directory.
 //!
-//! Owns      the definitions of a store's trees, the map from tree id to index in the schema, and the install id.
 //! Holds     tree ids are unique, and every definition that a caller passes belongs to this store.
 //! Never     knows what a key or a value means: the owner supplies the function that weighs an entry.
 

@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Statistics of a store, for metrics and for tests that bound counts.
-//!
-//! Owns      the public snapshot of a store's statistics.
-//! Never     decides anything.
 
 use crate::locktimes::LockStats;
 

@@ -4,7 +4,6 @@
 //! Owns      the file's handle, and the flag that says whether it may still be written.
 //! Holds     1. after a failed write or sync nothing is written or synced again (invariant I6);
 //!           2. a page's verified bit is cleared before the page is written, never after.
-//! Never     knows what a page contains.
 
 use std::cell::{Cell, RefCell};
 use std::io::{ErrorKind, IoSlice};

@@ -6,7 +6,6 @@
 //!              a reader of the new page finds the bit set, it was set for the new page;
 //!           2. the bits order no memory accesses: a reader gets its right to a page from the checkpoint that reaches
 //!              it.
-//! Never     reads a page.
 
 use std::sync::atomic::Ordering;
 

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Views: one pointer captures everything that a reader sees.
 //!
-//! Owns      the reads that the owner of a store can make.
 //! Holds     1. a view keeps its overlays and its checkpoint alive, so the store does not reuse any page that the
 //!              view can reach;
 //!           2. append trees are captured by length, so they are exact snapshots; of an ordered key a view sees the

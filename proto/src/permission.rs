@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The permissions that an RPC or an HTTP route can require.
 //!
-//! Owns      their list, which the tables of `policy` and `methods` share.
 //! Never     checks a permission.
 
 /// The permission that a caller needs when authentication is on. The role root has all of them.

@@ -1,9 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The simplest requests. A test adds other fields with `..`, as in `PutRequest { lease, ..put(key, "v") }`.
 //!
-//! Owns      nothing.
 //! Holds     every field that a function does not take has its default.
-//! Never     sends a request.
 
 use bytes::Bytes;
 use cairn_proto::etcdserverpb::{self as pb, request_op, watch_request::RequestUnion};

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The commands of the tool.
 //!
-//! Owns      their names, and the dispatch of a command to its module.
 //! Holds     all help fits in 80 columns.
 
 use clap::error::ErrorKind;

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Runs a command line, and returns its exit code.
 //!
-//! Owns      the exit codes, the runtime and the signals.
 //! Holds     the exit codes are stable, because scripts depend on them.
 
 use std::process::ExitCode;

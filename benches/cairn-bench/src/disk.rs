@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What a disk has taken, and whether a member's files are in the page cache.
 //!
-//! Owns      the reading of a block device's counters.
 //! Holds     it counts what the device wrote. `/proc/PID/io` counts dirty folios, which can be many times that.
 //! Never     evicts a file outside the directory that it is given.
 

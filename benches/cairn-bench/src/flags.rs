@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The flags that several commands share, and the parsers of their values.
 //!
-//! Owns      their names, bounds and usual defaults.
 //! Holds     a value out of bounds is reported before anything starts.
 
 use std::fmt::Display;

@@ -3,7 +3,6 @@
 //!
 //! Owns      its precision: a value that is read back is at most 0.1 % too high.
 //! Holds     the count and the maximum are exact, and no quantile is above the maximum.
-//! Never     reads a clock.
 
 use std::time::Duration;
 

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A load generator for any etcd v3 server.
 //!
-//! Owns      the command line `cairn-bench`, its client, and the results that it prints.
 //! Holds     1. the client is cheap enough not to hide the server's speed; its own CPU time is printed too;
 //!           2. the same code measures both servers of a comparison, one after the other.
 //! Never     uses more of a server than its API, its process, and the size of its files.

@@ -1,11 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The comparison itself: rounds of timed work, then file sizes after churn, reopening, and large stores.
 //!
-//! Owns      the order of the steps.
 //! Holds     1. one store works at a time, and each round begins with a different one;
 //!           2. each round has new, empty stores;
 //!           3. at most one large store is on the disk.
-//! Never     times anything itself.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -4,7 +4,6 @@
 //! Owns      the results of one run, and the lines that store them.
 //! Holds     1. a line is written once its work is done;
 //!           2. a run does not continue with results of other settings, or of another build of this program.
-//! Never     judges.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Describes the machine and the date of the measurement.
 //!
-//! Owns      the description of the machine, and the date.
 //! Holds     facts that cannot be found out are left out.
 //! Never     includes the machine's name, or a path on it.
 

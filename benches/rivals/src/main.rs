@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The engine compared only with the floors, and with bbolt if it is built. For tests and profiles.
 //!
-//! Owns      nothing.
 //! Holds     memory comes from the allocator that the daemon uses.
 //! Never     knows a rival.
 

@@ -3,7 +3,6 @@
 //!
 //! Owns      the timing of a store's work.
 //! Holds     the clock covers only the store's own work, and a short check of its results.
-//! Never     knows which store it is.
 
 use std::io::{BufRead, Write};
 use std::ops::Range;

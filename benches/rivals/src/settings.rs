@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The options of the command line, and the sizes that follow from them.
 //!
-//! Owns      the options, and the sizes of the full run and of the quick one.
 //! Holds     a run is identified by its settings: an interrupted run only continues with the same ones.
 //! Never     reads the environment.
 

@@ -1,9 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The operations that a store must offer.
 //!
-//! Owns      the trait that each store implements.
 //! Holds     `insert` and `delete` return once their work is durable, so it survives a power loss.
-//! Never     knows which store it is.
 
 use std::error::Error;
 use std::ops::Range;

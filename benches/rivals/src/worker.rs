@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A child process that runs a store, as seen from the parent.
 //!
-//! Owns      the child, and the pipes to it.
 //! Holds     the child does not outlive this value: dropping it kills the child.
 //! Never     measures: the worker does.
 

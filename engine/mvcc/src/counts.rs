@@ -3,7 +3,6 @@
 //!
 //! Owns      the counters of a store, and the counts of the current request.
 //! Holds     a compare counts as a range. So does the lookup of a pair before it is replaced or deleted.
-//! Never     decides anything.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 

@@ -4,7 +4,6 @@
 //! Owns      sorted runs of revisions, each stored as differences, and the merge of these runs.
 //! Holds     1. a revision takes about three bytes;
 //!           2. the revisions come back in order, each once.
-//! Never     reads a tree.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

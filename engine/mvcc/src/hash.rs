@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! HashKV: exactly etcd's hash of the revisions.
 //!
-//! Owns      the scan that computes a hash.
 //! Holds     1. a hash depends only on the logical state: the progress of a purge does not change it;
 //!           2. memory is bounded: the scan collects superseded revisions in one window at a time;
 //!           3. each step takes a newer view. Records that a purge removes in the meantime do not count for the hash.

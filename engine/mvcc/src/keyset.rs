@@ -1,9 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A set of keys, stored as intervals.
 //!
-//! Owns      the intervals, and the search for the parts of another interval that they do not cover.
 //! Holds     adjacent and overlapping intervals are merged, so one search shows whether a key is in the set.
-//! Never     reads the store.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Results, events and errors.
 //!
-//! Owns      the result of each request, and the reasons to reject one.
 //! Holds     a pair in an answer or an event is the bytes of its `mvccpb.KeyValue` message.
 //! Never     chooses the error text for a client: the server does.
 

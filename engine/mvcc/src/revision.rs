@@ -3,7 +3,6 @@
 //!
 //! Owns      their order, and their form as keys of append trees.
 //! Holds     keys sort as their revisions do.
-//! Never     knows which revisions exist.
 
 use std::fmt;
 

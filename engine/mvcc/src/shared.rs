@@ -1,9 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What the writer of a store shares with its readers.
 //!
-//! Owns      the handles of the database, the holds, the remembered hashes, the counters and the sweep.
 //! Holds     a clone refers to the same store.
-//! Never     reads or writes a tree.
 
 use std::sync::Arc;
 

@@ -4,7 +4,6 @@
 //! Values may not fit into memory. So this sorts them in runs, keeps only each pair's revision, and reads the values
 //! again to merge the runs.
 //!
-//! Owns      the runs and their merge.
 //! Holds     1. pairs that sort equal stay in key order, in both directions (KV-19);
 //!           2. at most [`RUN_BYTES_MAX`] of values, and one value more, are in memory.
 //! Never     reads a value twice if all fit into one run.

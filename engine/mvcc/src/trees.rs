@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The trees of the store.
 //!
-//! Owns      their ids, names, leaf sizes and weights.
 //! Holds     ids are part of the file format, and no other tree ever gets an id that was used.
 //! Never     knows the content of the small trees: their owner does.
 

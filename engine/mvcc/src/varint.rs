@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Numbers in protobuf's encoding: seven bits in each byte, least significant first.
 //!
-//! Owns      the encoding and the checked decoding of varints, and zigzag for signed numbers.
 //! Never     reads past the end of its input, or accepts more than 64 bits.
 
 /// Appends `n`.

@@ -7,7 +7,6 @@
 //! Owns      the choice of these dictionaries, and their growth from the newest key down to the oldest.
 //! Holds     1. each checkpoint on the way is an ordinary one of format 2, so the work may end anywhere;
 //!           2. at the end no earlier dictionary is left, and with it no piece of a purged value.
-//! Never     writes a page.
 
 use super::estimate::{SizeEstimate, estimate, estimate_slices, key_at, scale};
 use super::selection::ValueSelection;

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Which values are worth an attempt to compress them.
 //!
-//! Owns      that rule, for checkpoints, samples and recoding alike.
 //! Never     knows what a value means: its owner says which short ones are costly.
 
 use crate::options::Options;

@@ -5,7 +5,6 @@
 //! Holds     1. a dictionary is evaluated on values that it was not trained on;
 //!           2. a trial takes bounded time and memory, and trials get rarer as long as the values shrink as before;
 //!           3. the same values give the same dictionary.
-//! Never     reads a clock, or writes.
 
 use std::ops::{Range, RangeInclusive};
 

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The WAL entries of a `RevisionStore`.
 //!
-//! Owns      their kinds, and what each does to the tree.
 //! Holds     a write, an open and the `engine` tool apply them with the same code.
 //! Never     reads or writes the WAL.
 

@@ -2,7 +2,6 @@
 //! The one tree of a `RevisionStore`.
 //!
 //! Owns      its schema, and the form of a key.
-//! Never     reads a file.
 
 use crate::schema::{AppendKey, Schema, TreeDef, TreeKind};
 

@@ -8,7 +8,6 @@
 //!              again;
 //!           3. the thread ends at any other failure, and the writer gets that error;
 //!           4. the thread has ended when the drop of [`UpkeepThread`] returns.
-//! Never     changes a value.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The header at the start of every extent of a tree.
 //!
-//! Owns      the 64 bytes of the header, and the table of page checksums after it.
 //! Holds     a header page stores its own checksum and those of all further pages of its extent, so that any page
 //!           can be verified with the header page alone.
 //! Never     reads a page, or knows what a node holds.

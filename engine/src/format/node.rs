@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Nodes: the layout of leaves and branches after their header.
 //!
-//! Owns      the arrays and cells of a node.
 //! Holds     offsets are read with bounds checks only: no bytes make a reader panic or read outside the node.
 //! Never     reads a page, or compares keys.
 //!

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The superblock: the identity of a tree file. Written once, in two copies.
 //!
-//! Owns      the layout of pages 0 and 1.
 //! Holds     1. magic, format and checksum keep their places in every future format, so that an older build can name
 //!              the format of a newer file instead of reporting corruption;
 //!           2. an unknown required flag makes a build refuse the file; an unknown optional flag does not.

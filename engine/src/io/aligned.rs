@@ -3,7 +3,6 @@
 //!
 //! Owns      a buffer that begins at an aligned address.
 //! Holds     the buffer never moves or grows.
-//! Never     reads a file.
 
 use std::ops::{Deref, DerefMut, Range};
 

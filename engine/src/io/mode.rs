@@ -5,7 +5,6 @@
 //!           work, and only the outermost caller knows which of the two it is.
 //! Holds     1. a mode lasts as long as the function that runs in it, even if that panics;
 //!           2. no mode changes the bytes that a read returns.
-//! Never     reads a file or a clock.
 
 use std::cell::{Cell, RefCell};
 use std::mem::ManuallyDrop;

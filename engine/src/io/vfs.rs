@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The file system as the engine sees it.
 //!
-//! Owns      the two traits that the real files and the simulated disk implement.
 //! Holds     1. reads and writes are positional and whole: `Ok` means every byte was moved;
 //!           2. a name is durable after `sync_dir` of its directory, a byte after `sync_data` of its file;
 //!           3. an error of `write_at`, `sync_data`, `set_len` or `sync_dir` leaves the durable state unknown.

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The bytes of a snapshot stream: header, frames, trailer.
 //!
-//! Owns      the layout of the three, their checksums, and the digest that chains the frames.
 //! Holds     1. every future format keeps the header's magic, format and checksum in the same place, so an older build
 //!              can refuse a newer stream by name, and does not report it as corruption;
 //!           2. all integers are little-endian, and decoding any bytes gives a value or a refusal, never a panic;

@@ -1,9 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The pages that the sender of a snapshot has read ahead.
 //!
-//! Owns      one buffer, and the choice how far a read reaches.
 //! Holds     a read ends with a used page, and crosses no gap of more than [`GAP_PAGES_MAX`].
-//! Never     checks a page.
 
 use std::ops::Range;
 

@@ -4,7 +4,6 @@
 //!
 //! Owns      a tree of maxima over all regions.
 //! Holds     the cost of a search or a change is the logarithm of the number of regions.
-//! Never     knows the place of the extent in its region.
 
 /// A complete binary tree in one vector. Node `i` has the children `2i` and `2i + 1`, and the regions are the leaves.
 #[derive(Debug, Default)]

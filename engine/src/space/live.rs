@@ -3,7 +3,6 @@
 //!
 //! Owns      one bit for each page of the file, and the order in which runs of used pages are walked.
 //! Holds     costs 4 KiB for each 126 MiB of file, wherever the used pages are.
-//! Never     knows what a page contains.
 
 use super::bitmap::{self, REGION_PAGES, RegionBits, first_data, regions};
 use super::{BitmapVersion, MapPage, digest};

@@ -4,7 +4,6 @@
 //! Owns      the order of the walk: it skips every subtree that the copy has, and continues after a bad extent.
 //! Holds     1. every page that it hands over is verified;
 //!           2. it calls a subtree complete only after it has handed over all of it.
-//! Never     knows where the copy is.
 
 use super::TreeContext;
 use super::extent::{ExtentBuf, walk_blob};

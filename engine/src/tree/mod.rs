@@ -2,7 +2,6 @@
 //! Copy-on-write B+trees over pages: pure functions that take a source, a root and input, and return answers or a new
 //! root.
 //!
-//! Owns      how trees are read, built, changed and checked.
 //! Holds     1. a written node never changes: a change writes new nodes and releases the nodes that they replace;
 //!           2. each step from parent to child lowers the level by one and never raises the birth, so a walk ends even
 //!              in a corrupt tree;

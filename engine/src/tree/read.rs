@@ -3,7 +3,6 @@
 //!
 //! Owns      the only place where the bytes of an extent become a node.
 //! Holds     each part of a node is verified before it is used.
-//! Never     writes.
 
 use std::cmp::Ordering;
 use std::ops::{Bound, Deref};

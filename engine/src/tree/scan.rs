@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Shows the entries between two keys to a function, a leaf at a time.
 //!
-//! Owns      the walk, and the buffer for the current key.
 //! Holds     a leaf is opened and compared with the bounds once, so an entry costs only the copy of its key.
 //! Never     reads a node outside the bounds, or keeps a position: a cursor does.
 

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Batches and their records: the form of one group commit on disk.
 //!
-//! Owns      the layout of a batch and of its records: encoding, and checked decoding.
 //! Holds     1. a batch starts on a 4 KiB block and its checksums cover the segment's salt and its own offset, so it
 //!              is valid in one place only;
 //!           2. decoding accepts any bytes. It returns a batch, or the reason why the bytes are none.

@@ -4,7 +4,6 @@
 //! Owns      a contiguous run of entries that ends at the last one of the WAL.
 //! Holds     1. an entry that is not yet in a written batch is always in the cache;
 //!           2. the other entries have at most `bytes_max` of data.
-//! Never     reads a file.
 
 use std::collections::VecDeque;
 

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Finds the place where a segment can be read again after corruption that parity cannot repair.
 //!
-//! Owns      that search.
 //! Holds     the reading continues only where the WAL has recorded its whole state, so a lost batch hides no term, no
 //!           vote and no replaced entry.
 //! Never     decides whether the lost entries are needed.

@@ -4,7 +4,6 @@
 //! Owns      the treatment of a block that the disk refuses to read.
 //! Holds     one such block of a segment with parity counts as corruption, which costs nothing. Any more are an error,
 //!           because the error may pass, and what is dropped for it would not come back.
-//! Never     interprets a batch.
 
 use std::io;
 use std::path::Path;

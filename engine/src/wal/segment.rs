@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The first block of a WAL segment, and the names of the files in the WAL's directory.
 //!
-//! Owns      the layout of the header block and of file names.
 //! Holds     1. the checksum covers the whole block and has the same place in every format, so a reader can distinguish
 //!              corruption from a newer format;
 //!           2. a file got a valid header before it got a name that ends in `.wal`.

@@ -4,7 +4,6 @@
 //! Owns      the set of taken blocks of each file: written or reserved, and not given back.
 //! Holds     1. a call that needs more blocks than are free takes none;
 //!           2. without a capacity, no call is refused.
-//! Never     knows the content of a block.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};

@@ -4,7 +4,6 @@
 //! Owns      4 KiB chunks, shared between all copies of a file until one of them is written.
 //! Holds     1. bytes past the length are zero, so a file that grows again has zeros there;
 //!           2. a chunk of zeros and a missing chunk are the same content and have the same hash.
-//! Never     knows names, or what is durable.
 
 use std::collections::hash_map::DefaultHasher;
 use std::hash::{Hash, Hasher};

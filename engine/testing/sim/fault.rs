@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Failures of single calls.
 //!
-//! Owns      the kinds of failure that a simulated disk can produce, and the calls that each can hit.
 //! Holds     1. one armed failure happens once.
 //! Never     fails a call unless a test armed a failure for it.
 

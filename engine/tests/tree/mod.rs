@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Tests of pages and trees through their public functions.
 //!
-//! Owns      the list of test files. Each says what it tests.
 //! Holds     every random run prints its seed and how much it did, and fails if it did too little.
 //! Never     touches a disk.
 

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What the client needs from the application: sockets with TLS, and a hook for the state of endpoints.
 //!
-//! Owns      the trait, and the plain socket that a dialer can build on.
 //! Never     speaks TLS or HTTP.
 
 use crate::{Endpoint, EndpointAddress, race};

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The address of a member, as people write it for etcd's tools.
 //!
-//! Owns      the syntax of an endpoint, and of a list of them.
 //! Holds     every string is an endpoint. As in etcd's client, one that names no address fails when it is dialled.
 
 use std::{fmt, path::PathBuf};

@@ -4,7 +4,6 @@
 //! Owns      the round-trip time, the time of the last progress, and the bytes of the in-flight requests.
 //! Holds     1. on a near and idle link, a timeout is as long as its caller has said;
 //!           2. pings and probes are too small to count as progress.
-//! Never     waits, or touches a socket.
 
 use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Work that concurrent calls share, such as a login.
 //!
-//! Owns      the handle to the in-flight work.
 //! Holds     each waiter drives the work, so one that its caller has stopped polling holds up no other. A mutex that is
 //!           held across the work would.
 //! Never     keeps the work alive without a waiter.

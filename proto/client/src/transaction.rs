@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Builds the common transactions without their nested messages.
 //!
-//! Owns      the conditions and writes that are offered.
 //! Never     validates: the member does.
 
 use crate::LeaseSession;

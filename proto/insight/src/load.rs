@@ -3,7 +3,6 @@
 //!
 //! Owns      the weight by which rows are ranked, and the choice of the prefixes that say most.
 //! Holds     a list has at most [`ROWS_MAX`] rows.
-//! Never     counts a request.
 
 use crate::{Load, LoadRow};
 use cairn_common::text::percent;

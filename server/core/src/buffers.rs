@@ -3,7 +3,6 @@
 //!
 //! Owns      the two ways in which a vector's memory serves again: it moves on with its items, or it stays for the next.
 //! Holds     a vector that stays has room for at most [`KEPT_ITEMS_MAX`] items, so an idle member keeps little.
-//! Never     knows what the items are.
 
 /// A vector that is kept for the next batch has room for at most this many items.
 pub(crate) const KEPT_ITEMS_MAX: usize = 64;

@@ -2,7 +2,6 @@
 //! What all commands share, also those of authentication: a kind, and the way in which their bytes are written.
 //!
 //! Owns      the kinds with their names in metrics, and the place of the header in an `InternalRaftRequest`.
-//! Never     knows the content of a command.
 
 use bytes::Bytes;
 use cairn_proto::etcdserverpb as pb;

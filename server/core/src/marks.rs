@@ -1,9 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Branches in the start of a member that runs of the simulator must reach: see `cairn_engine::marks`.
 //!
-//! Owns      the list of their names.
 //! Holds     without the feature `mutants`, `hit` does nothing.
-//! Never     changes the behaviour.
 
 /// Every branch, and when the code takes it.
 #[cfg(feature = "mutants")]

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A request of the next version, for tests of upgrades and downgrades. Only builds with the feature `next` have it.
 //!
-//! Owns      this request, and its bytes in the Raft log.
 //! Holds     1. the request has the same envelope as every request of a later version, so members of this version
 //!              skip it;
 //!           2. members apply it only while the cluster has the next version.

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Loads leases, users, limits and the registry into a store that is being filled from a copy.
 //!
-//! Owns      the records that they become there.
 //! Holds     a transaction has a bounded number of records.
 //! Never     loads keys, members or alarms.
 

@@ -3,7 +3,6 @@
 //!
 //! Owns      one count for the process. The store has its own ([`cairn_mvcc::Counts::looked`]).
 //! Holds     a loop over possibly many things counts them once, at its end.
-//! Never     influences a decision.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 

@@ -3,7 +3,6 @@
 //!
 //! Owns      the list of test files. They are one program, so that Cargo compiles and links what they share once.
 //! Holds     they share a process, so none of them may depend on process-wide state.
-//! Never     has a test itself.
 
 mod auth;
 mod cluster;

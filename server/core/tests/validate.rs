@@ -4,7 +4,6 @@
 //! Owns      the notation: `p:k` puts, `d:k` deletes one key, `d:a-c` an interval, `d:a-` everything from a key on,
 //!           `r:k` reads, `t(then|else)` is a nested transaction, and `?` is an operation that is not set.
 //! Holds     every line has the answer that etcd gives.
-//! Never     needs a store.
 
 use bytes::Bytes;
 use cairn_core::validate::{

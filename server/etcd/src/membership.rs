@@ -3,7 +3,6 @@
 //!
 //! Owns      the form of a change of the membership in etcd's WAL.
 //! Holds     an unreadable change is an error. It is never skipped.
-//! Never     checks a quorum.
 
 use super::{
     MemberRecord,

@@ -3,7 +3,6 @@
 //!
 //! Owns      the cases in which a replay cannot fail.
 //! Holds     in doubt it asks for a trial.
-//! Never     applies an entry.
 
 use super::{
     ALARM, CLUSTER, CLUSTER_VERSION, LEASE,

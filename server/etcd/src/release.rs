@@ -3,7 +3,6 @@
 //!
 //! Owns      the first patch release of each check, from the history of etcd's source.
 //! Holds     a later patch of a version makes every check of an earlier one.
-//! Never     applies an entry.
 
 use super::OLDEST;
 use cairn_core::Version;

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Writes Cairn's state as an etcd database.
 //!
-//! Owns      the content of each bucket.
 //! Holds     1. the image shows one moment, no matter how long it takes to write;
 //!           2. its size is known before its first byte, and memory does not grow with it;
 //!           3. a server that restores it returns the same `HashKV` at every readable revision.

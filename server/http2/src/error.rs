@@ -3,7 +3,6 @@
 //!
 //! Owns      the codes that this server sends (RFC 9113, section 7).
 //! Holds     a reason is a fixed text, so no byte of a client reaches the log output through it.
-//! Never     ends anything itself.
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ErrorCode {

@@ -3,7 +3,6 @@
 //!
 //! Owns      the bounds on sizes, counts and times. `budget` has those on unanswered work.
 //! Holds     SECURITY.md names the same limits.
-//! Never     enforces one.
 
 use std::time::Duration;
 

@@ -5,7 +5,6 @@
 //!           compression that follows their order.
 //! Holds     after [`OutputBuffer::copy_payloads`] the buffer has only copies. So it keeps no data of a stream alive,
 //!           even if the client never reads again.
-//! Never     decides what is sent.
 
 use crate::{
     error::ErrorCode,

@@ -3,7 +3,6 @@
 //!
 //! Owns      when the client hears that it may send more.
 //! Holds     a client whose window is used up hears of every byte that becomes free.
-//! Never     holds data.
 
 pub(crate) struct ReceiveWindow {
     /// What the client may still send. New settings can make it negative.

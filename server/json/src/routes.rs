@@ -3,7 +3,6 @@
 //!
 //! Owns      the RPC behind each path (`tests/rules/gateway.tsv`), and the HTTP status of each gRPC code.
 //! Holds     a route names a row of `cairn_proto::methods`, so JSON and gRPC need the same permissions.
-//! Never     serves a path.
 
 use crate::MessageType;
 use cairn_proto::{

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The fields of every message, read from the descriptors on first use.
 //!
-//! Owns      the names, numbers and types of fields, and the names of enum values.
 //! Holds     a field type without a JSON form here stops the first test that translates anything.
 //! Never     looks at a message's bytes.
 

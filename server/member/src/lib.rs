@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! One running member: the threads that drive the core, and the handle that services use.
 //!
-//! Owns      the public names.
 //! Holds     1. a write is answered only after it is durable and applied;
 //!           2. a read without [`Member::linearize`] may be stale, but is never inconsistent;
 //!           3. a member that fails reports the reason once, and answers no later request as done.

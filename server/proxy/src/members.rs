@@ -3,7 +3,6 @@
 //!
 //! Owns      the sync of endpoints, and the keys under which proxies find each other.
 //! Holds     a sync never leaves the proxy without endpoints, and never takes it from TLS to plain text.
-//! Never     changes the membership.
 
 use crate::{namespace::Namespace, upstream::Upstream};
 use bytes::Bytes;

@@ -2,7 +2,6 @@
 //! The two schedulers that the daemon has beside tokio. `docs/threads.md` shows who runs what.
 //!
 //! Owns      which thread runs a stage of a write ([`stage`]), and which one polls a connection ([`inline`]).
-//! Holds     the promises at the top of each file.
 //! Never     starts a thread, or knows what a stage or a task does.
 
 pub mod inline;

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The audit lines of one call.
 //!
-//! Owns      which operations and calls get a line, and what the line says about them.
 //! Holds     1. a call gets its lines once, also if its client leaves: a write may be applied all the same;
 //!           2. a transaction that succeeds has lines for the operations that ran, and any other for all;
 //!           3. a failed call of a caller that is not known gets a line only for a login, or at the level `all`. So

@@ -6,7 +6,6 @@
 //! Holds     1. lines that the file refuses are retried, so a full disk loses only what the queue cannot hold;
 //!           2. a line never continues a torn one;
 //!           3. the queue knows when the writer waits for the disk.
-//! Never     looks into a line.
 
 use super::queue::{DiskState, LineQueue};
 use cairn_host::log::{LogFile, LogRotation};

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `cairn takeover rehearse` and `cairn takeover undo`. Both take the flags of a member.
 //!
-//! Owns      their command lines, what they print, and their exit codes.
 //! Never     opens a member, or writes to the member's log outputs.
 
 use crate::{

@@ -3,7 +3,6 @@
 //!
 //! Owns      the settings of discovery, and which of the flags belong together (BO-11, DI-1, DI-4).
 //! Holds     a discovery service with an https URL is only contacted over TLS, with a known CA, or not at all.
-//! Never     contacts a server.
 
 use super::{ConfigError, FlagReader, refuse};
 use cairn_host::{

@@ -3,7 +3,6 @@
 //!
 //! Owns      the layout. The table of flags has the help text for each flag.
 //! Holds     every flag of the table is listed, with its effect here if that differs from etcd.
-//! Never     writes to a stream.
 
 use cairn_host::process::exit::ExitStatus;
 use cairn_member::settings::flags::{FLAGS, Flag, FlagGroup, FlagKind, FlagSupport};

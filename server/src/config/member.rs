@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The flags of the member itself: its name, its files, its timeouts and its limits.
 //!
-//! Owns      their checks, and the warnings about them.
 //! Holds     each of these flags is read here, into the one field that the member or the core uses.
 //! Never     reads a flag about sockets.
 

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The configuration: checks the operator's settings and gives them types.
 //!
-//! Owns      [`DaemonOptions`], the only form in which the rest of the daemon sees flags.
 //! Holds     every flag works, is mapped, causes a warning, or is refused by name, as its class in [`FLAGS`] says. No
 //!           flag is accepted and then silently ignored.
 //! Never     opens a socket or creates a directory.

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Flags and keys of older versions of etcd, and their replacements (FL-6).
 //!
-//! Owns      the table of them, and the messages that name a replacement.
 //! Holds     every row `removed` of `tests/rules/flags.tsv` has a row here (`tests/flags.rs` checks it).
 //! Never     reads a source: an old name works as a flag, as an environment variable and as a key.
 

@@ -1,9 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The flags of traces.
 //!
-//! Owns      their checks.
 //! Holds     a build without the feature `traces` refuses to start with them.
-//! Never     contacts the collector.
 
 use super::{ConfigError, FlagReader, refuse};
 

@@ -3,7 +3,6 @@
 //!
 //! Owns      the conversion from text to nodes: anchors, merged mappings.
 //! Holds     a scalar keeps its text, as in `001`, `1.10` and `yes`. The caller decides what it means.
-//! Never     knows a key.
 
 use super::{ConfigError, refuse};
 use serde_json::Value;

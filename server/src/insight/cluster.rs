@@ -7,7 +7,6 @@
 //!           3. a build that does not know a path answers 404, and counts as up;
 //!           4. a member to which this one has no connection is also asked through the others. So one partitioned link
 //!              does not change who seems to be up, or to lead.
-//! Never     diagnoses.
 
 use super::{Insight, unix_ms};
 use bytes::Bytes;

@@ -1,10 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Finds the heaviest of any number of names in bounded memory (Misra and Gries, 1982).
 //!
-//! Owns      the names that are being counted, and their sums.
 //! Holds     1. a name with more than 2 / capacity of the whole weight is in the sketch, whenever it came;
 //!           2. a sum is never too large. It is exact unless the name was dropped in between.
-//! Never     knows what it counts.
 
 use std::collections::HashMap;
 

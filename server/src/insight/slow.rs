@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The newest slow requests.
 //!
-//! Owns      their list.
 //! Never     decides what is slow: `--warning-unary-request-duration` does.
 
 use super::unix_ms;

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Holds a large conversion back until Cairn has its first leader.
 //!
-//! Owns      when a member does so, and for how long.
 //! Holds     clients wait for that election, and the conversion would compete with it for the disk.
 //! Never     delays a conversion that the clients wait for: another member must have its copy ready.
 

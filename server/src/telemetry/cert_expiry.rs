@@ -3,7 +3,6 @@
 //!
 //! Owns      the days left for each certificate, and the warnings 30, 7 and 1 days before expiry, and after it.
 //! Holds     each warning is logged once for a certificate.
-//! Never     changes a certificate.
 
 use crate::telemetry::metrics::{CertificateRole, Metrics};
 use cairn_host::security::tls::{ReloadingTls, TlsSource, expiries::CertificateExpiry};

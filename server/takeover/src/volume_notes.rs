@@ -3,7 +3,6 @@
 //!
 //! Without them, a member whose volume is not mounted would start empty, or on old files under the mount point.
 //!
-//! Owns      these files.
 //! Holds     each start writes them from the layout alone. So no restore or refusal loses one for good.
 //! Never     objects to a `member` volume that is there, even if the operator has emptied it.
 

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Tests JSON web tokens as callers and operators use them.
 //!
-//! Owns      how long a token is valid, and what ends it.
 //! Never     knows how a token is signed: `cairn_host::security::jwt` tests that.
 
 use crate::{

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Tests the version of a cluster: the members' versions decide it, and an operator can lower it.
 //!
-//! Owns      the version that clients, peers and logs see.
 //! Never     sleeps: it waits for the expected event.
 
 use crate::{

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Fuzzes every part of the daemon that takes bytes from a socket, a token or an operator.
 //!
-//! Owns      the list of targets.
 //! Never     starts a daemon: each target is a function.
 
 #![allow(clippy::disallowed_methods, reason = "a test may block")]

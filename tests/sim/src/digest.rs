@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A number that stands for everything that happened in a run.
 //!
-//! Owns      the way in which numbers, bytes and text enter it.
 //! Holds     the same events in the same order give the same number.
 //! Never     needs to resist forgery: it only shows whether two runs of one seed are equal.
 

@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The outcome of a request, in the form in which the model and the members are compared.
-//!
-//! Owns      that form, and its digest.
-//! Never     executes a request.
 
 use crate::digest::Digest;
 use cairn_proto::mvccpb::KeyValue;

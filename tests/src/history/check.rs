@@ -2,7 +2,6 @@
 //! Checks whether a history is strictly serializable: replays it in the order of revisions, and compares that order
 //! with real time.
 //!
-//! Owns      the verdict.
 //! Holds     every answer has a revision, so one replay and one pass over time decide. No search is needed.
 //! Never     assumes that a request without an answer did nothing: it may have taken effect once, at any time after
 //!           it began.

@@ -3,7 +3,6 @@
 //!
 //! Owns      the record of a request, and of a change as a watcher sees it.
 //! Holds     each value is written by only one request, so a value identifies its writer.
-//! Never     asks a server.
 
 /// Makes a [`Contradiction`] from the arguments of `format!`.
 macro_rules! contradiction {

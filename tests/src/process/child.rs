@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A process that runs beside a test, alone or with its children.
 //!
-//! Owns      the process.
 //! Holds     the process ends with its handle, so a test that fails leaves none behind.
 //! Never     chooses where its output goes, or judges it.
 

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! docs/cluster.md: members that are far apart, or have slow links between them.
 //!
-//! Owns      what must work there.
 //! Holds     the tests of this file judge results and counts.
 //! Never     judges a latency: `comparison` measures those beside etcd.
 

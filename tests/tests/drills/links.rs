@@ -3,7 +3,6 @@
 //!
 //! Owns      a server that sends back what it receives.
 //! Holds     a time has an upper bound only where the wrong behaviour would take many minutes.
-//! Never     starts a member.
 
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};

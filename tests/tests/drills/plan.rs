@@ -3,7 +3,6 @@
 //!
 //! Owns      the table of procedures, and of the troubles that can befall each.
 //! Holds     consecutive seeds go through all procedures, and then through all troubles of each.
-//! Never     starts a process.
 
 use cairn_tests::volume::FileSystem;
 use rand::seq::IndexedRandom as _;

@@ -3,7 +3,6 @@
 //!
 //! Owns      the connections, the token, and the choice of a member.
 //! Holds     an operation can be sent any number of times, and takes effect once.
-//! Never     changes the record.
 
 use std::time::{Duration, Instant};
 

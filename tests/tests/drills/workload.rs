@@ -3,7 +3,6 @@
 //!
 //! Owns      the mix of operations, and the writer's task.
 //! Holds     an operation enters the record as pending before it is sent, and as acknowledged after its response.
-//! Never     causes trouble.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Real members under huge requests, damaged files, restores and erasures.
 //!
-//! Owns      the steps that these tests share.
 //! Never     waits for a checkpoint by the clock.
 
 mod damage;

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Planted mistakes in this crate, which test its model: see `cairn_engine::mutants`.
 //!
-//! Owns      the list of their names.
 //! Holds     without the feature `mutants`, `planted` is a constant, and the mistakes do not exist.
 //! Never     is part of a release.
 

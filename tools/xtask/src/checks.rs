@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The parts of `cargo xtask test` that are commands of their own, such as rustfmt and clippy.
 //!
-//! Owns      those commands.
 //! Holds     `lint` compiles nothing that the tests have compiled: Cargo repeats the warnings of those builds.
 //! Never     decides when a check runs: `parts` does.
 

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The reasons why a task cannot run. A test that fails is a result, not an error.
 //!
-//! Owns      their texts.
 //! Never     uses a derive macro: every fresh checkout would wait for it to compile.
 
 use std::fmt;

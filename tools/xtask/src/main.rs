@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The tasks of this repository: `cargo xtask test | setup | full | rules | sabotage | dist`.
-//!
-//! Owns      the command line.
-//! Never     does the work of a task: the library does.
 
 use std::process::ExitCode;
 

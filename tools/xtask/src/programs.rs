@@ -8,7 +8,6 @@
 //!              release daemon is built as the README does;
 //!           3. a build of a daemon replaces no binary of the tests, so it may run while they do;
 //!           4. each top module of the process tests counts as a suite, and so gets its own process.
-//! Never     runs a test.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -4,7 +4,6 @@
 //! Owns      the reading of libtest's result lines, of the output of failed tests, of the log of skipped tests, and
 //!           of score lines.
 //! Holds     a command that fails without naming a failed test still counts as one failure.
-//! Never     decides which commands to run.
 
 use std::collections::VecDeque;
 use std::fs;

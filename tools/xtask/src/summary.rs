@@ -4,7 +4,6 @@
 //! Owns      its order: scorecard, skips, output of failed tests, a line for each part, names of failed tests, sum.
 //! Holds     1. a log that is cut to its last lines still names the failed tests, with the start of their panics;
 //!           2. the last line is `N passed, N failed, N skipped` over all parts.
-//! Never     runs anything.
 
 use std::time::Duration;
 

@@ -3,7 +3,6 @@
 //!
 //! Owns      the meaning of `#[ignore = "…"]`, and the reading of libtest's lists.
 //! Holds     every test that a binary lists has exactly one tier. An ignored test without a reason is an error.
-//! Never     runs a test.
 
 use std::collections::BTreeMap;
 use std::path::Path;

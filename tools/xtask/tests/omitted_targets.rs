@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Reports the test targets that plain `cargo test` does not build. Cargo itself does not mention them.
 //!
-//! Owns      that report.
 //! Holds     the comment above each `test = false` gives the reason.
 //! Never     lists single tests: only a compiled target knows them.
 

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The flags of the command `kubernetes`.
 //!
-//! Owns      their names, bounds and defaults.
 //! Holds     without `--endpoint` the command starts its own servers, so no default reaches a running store.
 
 use std::time::Duration;

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Compactions: those of kube-apiserver beside a load, and one beside writers that saturate the server.
 //!
-//! Owns      their revisions and their times.
 //! Holds     each is physical, so its response comes when the server has found all garbage.
 //! Never     defragments.
 

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! One load of a cluster: three API servers list, watch and send their requests.
 //!
-//! Owns      the order of these steps, and the measured time.
 //! Holds     1. the first request waits until the server has confirmed each watcher;
 //!           2. a load ends only when each watcher has had each acknowledged write, or has a fault.
 

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What a Kubernetes cluster stores, and which request it sends at which time.
 //!
-//! Owns      the resources with their keys and values, and the rates of their requests.
 //! Holds     the order and the times of the requests follow from the number of nodes alone.
 //! Never     reads a clock, or sends a request.
 

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The latencies of a load, in all and by interval.
 //!
-//! Owns      their histograms, and the count of failures.
 //! Holds     1. a request of the warm-up counts only if it fails;
 //!           2. a request belongs to the interval in which it ends.
 //! Never     reads a clock.

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What some work costs the members and the generator.
 //!
-//! Owns      the samples of CPU time, wake-ups, memory and the disk.
 //! Holds     a process or a thread that ends counts up to its last sample.
 //! Never     fails because a process has ended.
 

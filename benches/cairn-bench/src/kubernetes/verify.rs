@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Compares the acknowledged writes with what the watchers saw and with what the members hold.
 //!
-//! Owns      the counts of missed events, repeated events and lost writes.
 //! Holds     a write without a response may or may not have happened: the watchers say which.
 
 use std::collections::HashMap;

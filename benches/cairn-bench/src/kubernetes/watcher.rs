@@ -4,7 +4,6 @@
 //! Owns      its stream, its requests for progress, and the record of what it saw.
 //! Holds     1. after a lost stream it resumes behind the last event or progress response;
 //!           2. an event that does not follow these is a fault.
-//! Never     writes.
 
 use std::cell::RefCell;
 use std::time::{Duration, Instant};

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The workloads of leases.
 //!
-//! Owns      the group `leases`.
 //! Holds     leases that should end together are renewed in one burst, so the time of their grants does not count.
 
 use std::cell::Cell;

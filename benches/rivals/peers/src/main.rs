@@ -3,7 +3,6 @@
 //!
 //! Owns      the list of rivals and their settings: durable at each commit, and defaults where none is named.
 //! Holds     memory comes from the allocator that the daemon uses, for all of them.
-//! Never     times anything.
 
 mod fjall;
 mod lmdb;

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The `keys` suite: `Database` beside other key-value stores, with every commit synced.
 //!
-//! Owns      its command line.
 //! Holds     the parent generates every operation and computes every statistic. A worker only replays a trace, so
 //!           the workers in Rust, Go and C++ do the same work.
 //! Never     continues an interrupted run.

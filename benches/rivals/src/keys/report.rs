@@ -1,10 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The suite's tables, goals and chart.
 //!
-//! Owns      the medians, and the goals.
 //! Holds     1. the output fits 80 columns;
 //!           2. a goal has a verdict only if all its stores have enough samples.
-//! Never     measures.
 
 use std::fs;
 use std::path::Path;

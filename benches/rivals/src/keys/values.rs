@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The stored keys and values.
 //!
-//! Owns      the data sets, and the bodies that their values are made from.
 //! Holds     a value is the first 8 bytes of its key, the number of a body, its own length, and the rest of that body.
 //!           So a reader can validate it while other threads overwrite it.
 //! Never     uses an object twice, which would flatter compression.

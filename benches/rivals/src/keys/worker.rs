@@ -3,7 +3,6 @@
 //!
 //! Owns      the child, its pipes, and its I/O counters.
 //! Holds     dropping it kills the child.
-//! Never     times anything.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Plots, as one self-contained page.
 //!
-//! Owns      the bars, with a dot for each sample that counts.
 //! Holds     each plot begins at zero and names its unit; the engine's bar is the dark one.
 //! Never     needs a script, a font or a network.
 

@@ -3,7 +3,6 @@
 //!
 //! Owns      the tables that all reports show, and the format of a figure.
 //! Holds     each figure is shown with the number of samples that count, and of those discarded.
-//! Never     measures or judges.
 
 mod html;
 pub(crate) mod markdown;

@@ -3,7 +3,6 @@
 //!
 //! Owns      which columns are text, and the HTML.
 //! Holds     the first column is text, and so is a last column of sentences; the figures between them are aligned.
-//! Never     knows what a cell means.
 
 use cairn_cli::table::{self, Align, WidthUnit, markdown_row};
 

@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The errors of a `Database`.
-//!
-//! Owns      their messages.
-//! Never     names a lease.
 
 use std::io::ErrorKind;
 

@@ -3,7 +3,6 @@
 //!
 //! Owns      the conversion to one half-open form.
 //! Holds     the start is never empty, because no key is.
-//! Never     reads a store.
 
 use std::ops::{Bound, Range, RangeBounds, RangeFrom, RangeFull, RangeInclusive, RangeTo, RangeToInclusive};
 

@@ -2,7 +2,6 @@
 //! Transactions as an application builds them.
 //!
 //! Owns      their limits, and etcd's rule that a key is changed only once in a revision.
-//! Never     reads a store.
 
 use std::fmt;
 

@@ -2,9 +2,7 @@
 //! An allocator that counts the calls of each thread, and notes the largest request and the peak. The system's
 //! allocator does the work.
 //!
-//! Owns      the counts.
 //! Holds     a thread's count includes only its own calls, so tests can run in parallel.
-//! Never     changes what the system's allocator does.
 #![allow(unsafe_code)]
 
 use std::alloc::{GlobalAlloc, Layout, System};

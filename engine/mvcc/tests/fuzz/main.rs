@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Compares any sequence of requests to a store with the model of its tests.
 //!
-//! Owns      the list of targets.
 //! Never     has rules of its own: it uses the model of the random histories.
 
 #[path = "../../../tests/fuzz/harness.rs"]

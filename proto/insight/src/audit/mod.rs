@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The lines of the audit log.
 //!
-//! Owns      the fields of a line, and those of a mark.
 //! Holds     1. a line has no field for a value, a password or a token;
 //!           2. a mark has all the fields of a call, so a reader that knows no marks takes it for a call without a key.
 //! Never     decides which requests get a line.

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Findings about certificates: those of members, those of clients, and the CA.
 //!
-//! Owns      their limits and their words.
 //! Holds     a certificate that renews itself raises nothing while that works.
 //! Never     advises a command for another kind of cluster.
 

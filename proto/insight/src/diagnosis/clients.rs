@@ -1,9 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Findings about clients: a flood, a watcher that lags, and requests that the audit log has missed.
 //!
-//! Owns      their limits and their words.
 //! Holds     a client is not blamed only because it is the largest: many clusters have just one.
-//! Never     looks at a disk.
 
 use super::{Finding, Severity};
 use crate::{ClusterFacts, LoadRow, MemberFacts};

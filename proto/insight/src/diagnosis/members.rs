@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Findings about members: other clusters, the quorum, absence, links, starts, lag, elections and clock skew.
-//!
-//! Owns      their limits and their words.
-//! Never     looks at a disk or a client.
 
 use super::{Finding, Severity};
 use crate::{CLUSTER_MISMATCH, ClusterFacts, EventKind, MemberFacts, Presence, Role, Standby};

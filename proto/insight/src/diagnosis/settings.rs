@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Findings about what all members should have in common.
 //!
-//! Owns      their words.
 //! Holds     a member that has not applied the newest change yet raises nothing.
 //! Never     says which value is right.
 

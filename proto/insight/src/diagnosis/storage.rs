@@ -1,9 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Findings about disks and the store: room, speed, the quota, limits, corruption, a migration and the backup.
 //!
-//! Owns      their limits and their words.
 //! Holds     the alarm NOSPACE is blamed on a full disk if a member has one, and otherwise on the quota.
-//! Never     looks at a client.
 
 use super::{FENCE_MARK, Finding, Severity};
 use crate::{BackupFacts, ClusterFacts, FullPrefix, MemberFacts};

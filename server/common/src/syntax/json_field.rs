@@ -4,7 +4,6 @@
 //! Owns      the form in which such a value travels from the daemon or the proxy to the daemon's log output.
 //! Holds     it travels as an error, because that is the only kind of field whose type a subscriber can recognise. Any
 //!           other subscriber prints its text.
-//! Never     logs.
 
 use std::{error::Error, fmt};
 

@@ -3,7 +3,6 @@
 //!
 //! Owns      the syntax of families, samples and labels, for the daemon, the proxy and `cairnctl`.
 //! Holds     a family is declared before its samples.
-//! Never     decides what to show.
 
 use std::fmt::Display;
 

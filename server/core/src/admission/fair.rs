@@ -4,11 +4,9 @@
 //! This is self-clocked fair queueing (Golestani, 1994) on two levels: groups share the whole, and the connections of
 //! a group share its part. On each level the next turn goes to the one that would have been served least afterwards.
 //!
-//! Owns      the order of the items.
 //! Holds     1. the items of one connection leave in the order in which they came;
 //!           2. a client saves up nothing while it has no item, and takes no memory then;
 //!           3. every operation takes logarithmic time.
-//! Never     knows what an item or a cost is.
 
 use std::collections::{BTreeMap, BTreeSet};
 

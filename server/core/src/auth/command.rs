@@ -4,7 +4,6 @@
 //! Owns      the fields 1000 to 1204 of `InternalRaftRequest` that this version proposes, and the base64 of the
 //!           password hashes in them.
 //! Holds     a request never contains a clear password: the proposer replaced it with the hash (AU-6).
-//! Never     decides anything.
 
 use crate::command_kind::{CommandKind, write};
 use base64::{

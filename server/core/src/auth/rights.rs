@@ -4,7 +4,6 @@
 //! Owns      the merging of granted ranges, and the check that they cover a requested range (AU-17).
 //! Holds     1. the intervals of a set are sorted, and at least one key lies between two neighbours;
 //!           2. requested ranges are checked in their wire form: only an open end covers an open end.
-//! Never     knows a user or a role.
 
 use bytes::Bytes;
 use cairn_proto::authpb::{Permission, permission::Type};

@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The error of a boot.
-//!
-//! Owns      its variants and their texts.
-//! Never     chooses an exit code.
 
 use crate::{
     force::ForceError,

@@ -4,7 +4,6 @@
 //! First every member gets the key of the next CA, and trusts it. Then the next one signs, and every member takes
 //! certificates from it. Then an operator drops the old one. Until then, `abort.rs` can take these phases back.
 //!
-//! Owns      the record of these phases.
 //! Holds     no member shows a certificate that another member does not trust yet, or no longer.
 //! Never     has a private key.
 

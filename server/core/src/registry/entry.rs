@@ -3,7 +3,6 @@
 //!
 //! Owns      their bytes: one field that only Cairn has, before a request that changes nothing.
 //! Holds     an older build skips the field.
-//! Never     applies an entry.
 
 use super::{AuthorityRecord, KeyRecord, NextAuthority};
 use crate::{Command, timeline::without_stamp};

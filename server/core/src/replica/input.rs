@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The inputs of a replica.
 //!
-//! Owns      their type, and the choice of the handler for each.
 //! Holds     a replica that waits for a snapshot to be installed ignores every input.
 
 use super::{

@@ -1,8 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The six invariants at the head of `mod.rs` as assertions, and the planted mistakes that send messages too early.
 //!
-//! Owns      the check that the simulator's builds make after every step.
-//! Holds     the check changes nothing.
 //! Never     is part of a release.
 
 use super::{

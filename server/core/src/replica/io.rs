@@ -1,9 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The proposals that a replica takes, and its effects.
 //!
-//! Owns      their types.
 //! Holds     the host performs effects in this order: sync, send, apply, answer.
-//! Never     does anything.
 
 use super::{
     log::{EntryKind, LogEntry, LogError},

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The members of the cluster, as far as this member has applied the Raft log.
 //!
-//! Owns      the records of members, and the ids of removed members.
 //! Holds     1. the id of a removed member never returns (ID-6);
 //!           2. Raft's voters and the answer of MemberList both come from these records.
 //! Never     checks a quorum or a caller's permissions.

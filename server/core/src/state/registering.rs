@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Applies changes of the registry.
 //!
-//! Owns      the step from one registry to the next, in memory and in the store.
 //! Holds     a refused change has changed nothing.
 //! Never     checks a permission: the member that proposes a change does, with permissions that are as fresh as the
 //!           request.

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A count that grows through a shared reference.
 //!
-//! Owns      one number.
 //! Holds     it costs no more than a `Cell`, and leaves its owner `Sync`.
 //! Never     locks the bus. So of two additions at the same time, one may be lost.
 

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Reads the store's history for the watch hub.
 //!
-//! Owns      the hub's questions about the past, and the answers from the store's reader.
 //! Holds     compactions and failures are separate errors: a compaction ends a watcher, a failure ends the member.
 //! Never     holds a lock.
 

@@ -3,7 +3,6 @@
 //!
 //! Owns      its two forms: [`WatchTarget`] for reading and writing, [`Interest`] for little memory.
 //! Holds     all copies of an [`Interest`] share one allocation, so an idle watcher stores its key once.
-//! Never     knows the watchers.
 
 use bytes::Bytes;
 use cairn_mvcc::{KeyRange, RangeEnd};

@@ -2,7 +2,6 @@
 //! Reports to an operator which watchers lag.
 //!
 //! Owns      the choice of the watchers that are reported: the one of each stream that is farthest behind.
-//! Never     changes a watcher.
 
 use super::hub::{Hub, StreamId};
 use std::{cmp::Reverse, sync::Arc};

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Finds the watchers of a key, in an interval tree over the watched ranges.
 //!
-//! Owns      the watched keys and ranges, with the watchers of each.
 //! Holds     1. equal ranges share one node, so ten thousand watchers of one prefix cost one comparison;
 //!           2. a node's `furthest` is the range with the furthest end in its subtree, so a lookup skips subtrees that
 //!              end before the key;

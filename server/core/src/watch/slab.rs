@@ -4,7 +4,6 @@
 //! Owns      the places of watchers and streams, and a count of lookups.
 //! Holds     1. a key never finds a later entry in the same place;
 //!           2. the table grows by whole chunks, so an insertion never moves existing entries.
-//! Never     knows what it stores.
 
 use super::counter::ScanCounter;
 

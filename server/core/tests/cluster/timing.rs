@@ -2,7 +2,6 @@
 //! Tests how long replicas wait for each other, and how much is on its way between them.
 //!
 //! Holds     every figure is a number of ticks, messages or bytes, because there is no clock.
-//! Never     needs a disk.
 
 use super::*;
 use cairn_core::replica::ReplicaConfig;

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Fuzzes all code of a member's machines that reads bytes from a client, a peer or the log.
 //!
-//! Owns      the list of targets.
 //! Holds     the test fails if a request in the table of methods has no target.
 //! Never     opens files, except those of the corpus.
 

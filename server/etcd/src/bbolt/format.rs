@@ -3,7 +3,6 @@
 //!
 //! Owns      offsets, flags and the checksum of a meta page. All numbers are little-endian.
 //! Holds     decoding never reads outside the bytes that it is given.
-//! Never     reads a file.
 
 /// The size of a page in the files that this crate writes. Files with other sizes are read too.
 pub const PAGE_BYTES: usize = 4096;

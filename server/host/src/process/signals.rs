@@ -7,7 +7,6 @@
 //!           2. after that, the first signal requests a graceful shutdown, and the second ends the process at once;
 //!           3. a write beyond `ulimit -f` fails with an error that names the file, and SIGXFSZ does not end the
 //!              process.
-//! Never     touches the member.
 
 use signal_hook::{
     consts::{SIGHUP, SIGINT, SIGTERM, SIGXFSZ},

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Decodes the Huffman code of HPACK.
 //!
-//! Owns      the code. It is canonical: codes count up by length and then by byte, so the lengths define it.
 //! Holds     the output is at most 8/5 of the input.
 //! Never     encodes.
 

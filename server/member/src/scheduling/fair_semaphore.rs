@@ -3,7 +3,6 @@
 //!
 //! Owns      the permits, and the callers that wait for one.
 //! Holds     a client that has no permit may take a spare one, so it need not wait for the end of another's work.
-//! Never     knows what a permit is for.
 
 use cairn_core::admission::{ClientId, FairQueue, Ticket};
 use parking_lot::{Mutex, MutexGuard};

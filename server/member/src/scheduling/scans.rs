@@ -8,7 +8,6 @@
 //!           2. clients take turns, however many reads each has: a new one waits for a turn, and not for an end;
 //!           3. a read whose caller has gone ends with its turn;
 //!           4. a read that waits for the disk gives up its turn.
-//! Never     reads anything itself.
 
 use super::fair_semaphore::{FairPermit, FairSemaphore};
 use cairn_core::admission::{ClientId, FairQueue};

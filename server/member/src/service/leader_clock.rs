@@ -7,7 +7,6 @@
 //! Owns      the offset of the leader's clock from this member's, and when it is measured again.
 //! Holds     1. a leader proposes nothing, and a follower at most one entry per second;
 //!           2. clocks that agree within [`TOLERANCE_MS`] have the offset 0.
-//! Never     sets a clock.
 
 use super::backups::unix_ms;
 use crate::{raft::proposer::Proposer, state::ClusterState};

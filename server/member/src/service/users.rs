@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Users, roles and logins, as clients use them.
 //!
-//! Owns      the path of an Auth request through the member.
 //! Holds     a plain-text password is hashed or compared here, and goes no further. The Raft log and the other members
 //!           get only a fingerprint of a token.
 //! Never     decides whether a change is allowed: the core does, when it applies it.

@@ -3,7 +3,6 @@
 //!
 //! Owns      the current [`SettingValues`], and a copy of those that every request reads.
 //! Holds     reading the quota or the request size limit costs one load.
-//! Never     changes the cluster's settings.
 
 use crate::settings::{
     cluster::table::SettingValues, flags::retention::retention_text, options::MemberOptions,

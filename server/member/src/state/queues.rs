@@ -3,7 +3,6 @@
 //!
 //! Owns      the queue of each stage and of each background thread, and the messages in it.
 //! Holds     the replica has a pool of its own, so its timers never depend on a thread that waits for the disk.
-//! Never     handles a message.
 
 use crate::{
     scheduling::inbox::Inbox,

@@ -4,7 +4,6 @@
 //! Owns      the term, the leader, the indexes, and the counts of proposals and reads.
 //! Holds     `applied_index` rises only after the view with that index is published, so a reader that sees the index
 //!           reads at least that view.
-//! Never     decides anything.
 
 use crate::types::stages::RecentSyncs;
 use cairn_core::{EntryId, replica::Health};

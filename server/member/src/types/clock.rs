@@ -2,7 +2,6 @@
 //! The clocks of a member.
 //!
 //! Owns      the conversion between instants and the milliseconds that the core counts in.
-//! Never     sets a timer.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 

@@ -3,7 +3,6 @@
 //!
 //! Owns      the limit on their length.
 //! Holds     hidden characters are escaped.
-//! Never     changes a stored key.
 
 use cairn_common::syntax::escape_bytes;
 

@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What a member reports about its disk and its peers.
-//!
-//! Owns      the fields of each report, and the text that an operator reads.
-//! Never     measures anything.
 
 use cairn_engine::Error;
 use cairn_proto::errors;

@@ -1,9 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The error of a member's start.
 //!
-//! Owns      its variants and their texts.
 //! Holds     each text is one line: what, where, and what to do.
-//! Never     chooses an exit code.
 
 use crate::types::observer::{EndReason, MemberFailure};
 use cairn_core::{MemberId, boot::BootError};

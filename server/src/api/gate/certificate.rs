@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What the registry says about a certificate that TLS has verified.
 //!
-//! Owns      that decision, and the error message of a refusal.
 //! Holds     1. the CA key alone grants no access: a certificate needs a recorded key, under its recorded name;
 //!           2. a certificate of the operator's own CA needs no record.
 

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Chooses the handler of each call: a function on the fast path, or a tonic service.
 //!
-//! Owns      the handler of each route.
 //! Holds     every direct unary handler begins with `UnaryRequest::decode`, which refuses a caller without the
 //!           permission.
 

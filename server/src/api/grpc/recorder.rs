@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Counts how calls end, also if the client has left.
 //!
-//! Owns      the end of one call in the metrics and in its trace.
 //! Holds     each call is counted once: with its code, or as Canceled if its body is dropped.
 
 use super::status::CANCELED;

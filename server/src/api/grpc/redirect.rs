@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Sends the clients of an unhealthy member to another one.
 //!
-//! Owns      which calls are redirected.
 //! Holds     1. a call is redirected before any part of it is executed, so a retry cannot apply a write twice;
 //!           2. serializable reads, the status and the diagnosis are always served;
 //!           3. no client gets a redirect at once if it would retry without a pause.

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Finds the RPC for the path of a call.
 //!
-//! Owns      the index by path.
 //! Holds     every RPC of `cairn_proto::policy` has a route, and no other path has one.
 
 use cairn_proto::{

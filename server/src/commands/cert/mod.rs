@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `cairn cert`: issues certificates for operators who have no CA.
 //!
-//! Owns      the command line of `init`, `issue`, `renew`, `revoke` and `secrets`, and their output.
 //! Holds     a failed command prints to standard error what failed, where, and what to do. Its exit code is 1, or 2 if
 //!           the command line is wrong.
 //! Never     contacts a member: a running member notices itself that its files have changed.

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The command lines of `cairn gateway` and `cairn grpc-proxy`.
 //!
-//! Owns      their flags, with etcd's names and defaults, and their help.
 //! Holds     a flag may stand before or after `start`, and a switch takes `=true` or `=false`, as in etcd.
 //! Never     reads a file.
 

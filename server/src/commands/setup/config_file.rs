@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The config file of a member that `cairn init` or `cairn join` sets up.
 //!
-//! Owns      the keys that they set.
 //! Holds     the operator's other keys stay, unless they change the membership. A copy keeps the file as it was, with
 //!           its comments.
 //! Never     leaves a partly written file.

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `cairn init`: a single-member cluster, with TLS and authentication. It is empty, or has the data of a source.
 //!
-//! Owns      the order of its steps.
 //! Holds     1. the member requires a client certificate from its first moment on the network;
 //!           2. a first member that loses its data does not bootstrap the cluster again, unless it is given a source;
 //!           3. with a source, the member never bootstraps an empty cluster, and the command succeeds only with its

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `cairn init`, `join`, `token` and `dev`: a cluster with one command on each machine.
 //!
-//! Owns      the path from their command lines to an exit code.
 //! Holds     each step finds out whether it is done already, so the same command continues an interrupted one.
 //! Never     is the member: that is another process, which keeps running after `init` and `join`.
 

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Changes the address or the ports of an existing member.
 //!
-//! Owns      the order of these steps.
 //! Holds     1. the address is checked before the cluster hears of it;
 //!           2. the cluster knows the new address before the member restarts, because a member that the others cannot
 //!              reach cannot tell them.

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `cairn token`: creates, lists and revokes the join tokens of this member.
 //!
-//! Owns      what it prints.
 //! Holds     a list has no secret.
 //! Never     asks the cluster: each member has its own tokens.
 

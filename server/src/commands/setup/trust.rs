@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Writes the CA and the revocations that this machine's old stores know into the store that `cairn init --from` has built.
 //!
-//! Owns      that change of the staged store, and what the command says about it.
 //! Holds     every checkpoint that the member could start from has the change.
 //! Never     decides what is newer: `cairn_core::registry` does.
 

@@ -3,7 +3,6 @@
 //!
 //! Owns      the families with a label for each peer, the statistics on promotions, and those on refused callers.
 //! Holds     a single member shows no families with a label for each peer.
-//! Never     counts.
 
 use super::Metrics;
 use cairn_common::syntax::MetricsText;

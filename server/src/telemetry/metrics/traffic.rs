@@ -1,9 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The metrics about messages on their way: stages of requests, streams of clients, round trips and snapshots.
 //!
-//! Owns      these families and their buckets.
 //! Holds     each peer has its series from the first scrape on, so an alert sees their first change.
-//! Never     reads a clock.
 
 use super::{Counter, Gauge, Histogram};
 use cairn_common::syntax::MetricsText;

@@ -3,7 +3,6 @@
 //!
 //! Owns      their field numbers, which version 1 of the protocol has fixed.
 //! Holds     a test decodes them with OpenTelemetry's own package (`tests/http/traces.py`).
-//! Never     decides what a span says.
 
 use prost::{Message, Oneof};
 

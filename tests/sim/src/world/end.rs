@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The end of a run, without faults: everything must come to rest.
 //!
-//! Owns      the conditions at the end.
 //! Holds     there is one leader. All members have the same last entry and the same state. Every operation has an
 //!           answer, every watcher has all its events, no lease remains, and every store is whole.
 //! Never     waits forever: the number of rounds is bounded.

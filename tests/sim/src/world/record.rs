@@ -2,8 +2,6 @@
 //! Compares the entries that any member applies with the model.
 //!
 //! Owns      the single log that all members must follow, and everything that follows from it.
-//! Holds     see [`super::World`].
-//! Never     drives a member.
 
 use super::{StepError, World, broken, raft};
 use crate::{digest, model::ModelOutcome, node, users};

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The procedures of the manual, each as an operator follows it.
 //!
-//! Owns      the way from a plan to its procedure.
 //! Holds     each procedure ends with a comparison of all members with the record.
 //! Never     runs a command that the manual does not name.
 

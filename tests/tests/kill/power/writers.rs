@@ -4,7 +4,6 @@
 //! Owns      their tasks, and the ledger while they run.
 //! Holds     1. each write enters the ledger, with or without its response. The writers go on while no member answers;
 //!           2. a response after the loss of power counts as none, because a real member could not have sent it.
-//! Never     reads.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Clusters of etcd with odd layouts and pasts, and the operator's steps on them.
 //!
-//! Owns      those steps, as the manual prints them.
 //! Never     decides whether a takeover should succeed.
 
 use std::fs::{self, DirBuilder};

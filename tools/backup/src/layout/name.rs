@@ -1,9 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The names of a backup's objects.
 //!
-//! Owns      their spelling.
 //! Holds     a name has one spelling, and names of one kind sort by revision.
-//! Never     reads an object.
 
 use crate::moment::local_time;
 use std::{fmt, str::FromStr};

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `auth`, `user` and `role`: users and their permissions.
 //!
-//! Owns      what is printed of users, roles and their permissions.
 //! Holds     a password is typed unseen, or comes from standard input; it is never printed.
 
 use super::{CommandAction, CommandSpec, Invocation, certificate};

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `setting`: shows, sets and removes the settings that all members share.
 //!
-//! Owns      what these commands print.
 //! Holds     after a change, the command names each member whose own flag overrules it.
 //! Never     checks a value: the member does.
 

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The commands and their flags, as etcdctl has them.
 //!
-//! Owns      the table of commands, and the dispatch of a command line to one of them.
 //! Holds     a command is found by its whole name or by a beginning that no other has (CV-2).
 
 mod auth;

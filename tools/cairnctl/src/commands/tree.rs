@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `get --tree`: draws the keys below a prefix, split at their slashes.
 //!
-//! Owns      the drawing.
 //! Never     reads a value.
 
 use super::{Invocation, kv};

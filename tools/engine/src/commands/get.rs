@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `engine get`: one key.
 //!
-//! Owns      how a single pair is printed.
 //! Holds     a missing key is a result and not a failure; standard error says so.
 
 use std::cell::Cell;

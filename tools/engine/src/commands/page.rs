@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `engine page`: one page, and its content.
 //!
-//! Owns      how each kind of page is printed.
 //! Holds     the readable part of a damaged page is printed with the damage; the exit code is 1 if the page is in
 //!           use.
 //! Never     follows a pointer.

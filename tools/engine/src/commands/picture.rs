@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Pictures of a file: characters for a terminal, or SVG.
 //!
-//! Owns      cells, letters and colours.
 //! Holds     a cell shows the state that most of its pages have.
 
 use std::fmt::Write as _;

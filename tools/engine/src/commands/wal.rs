@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `engine wal`: the records of a WAL, and whether it is intact.
 //!
-//! Owns      how a record is printed.
 //! Holds     if a WAL is damaged, the records that can still be placed are printed, and then the damage.
 //! Never     interprets the data of an entry.
 

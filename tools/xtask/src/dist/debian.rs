@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The Debian package, which `cargo deb` makes from `tools/dist/debian`.
 //!
-//! Owns      the call of `cargo deb`.
 //! Never     compiles Cairn: the package takes the staged files.
 
 use std::path::PathBuf;

@@ -3,7 +3,6 @@
 //!
 //! Owns      its encoding in the field `index`, which Raft does not use there.
 //! Holds     the value 0 claims nothing.
-//! Never     decides anything.
 
 #[derive(Clone, Copy, Default)]
 pub(in crate::replica) struct HealthReport {

@@ -3,7 +3,6 @@
 //!
 //! Owns      one type for all of them.
 //! Holds     a body keeps its request counted, and its reservation, until the client has read it.
-//! Never     interprets the content.
 
 use super::{
     connection::RequestGuard,

@@ -6,7 +6,6 @@
 //! Holds     1. a connection ends if a head takes too long (S19). Between requests it may be idle;
 //!           2. no gRPC call reaches a handler. A browser could send one, and gRPC has no check of origin or host;
 //!           3. a client that closes its sending side gets its response, unless it waits too long for it.
-//! Never     parses a request.
 
 use super::{
     body::ResponseBody, connection::ConnectionState, half_close::SharedStream, upload::IncomingBody,

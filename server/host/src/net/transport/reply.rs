@@ -3,7 +3,6 @@
 //!
 //! Owns      the short forms for gRPC, whose headers HTTP/2 has ready, and their long form as a `Response`.
 //! Holds     both forms give a client the same fields and bytes.
-//! Never     interprets a message.
 
 use super::body::ResponseBody;
 use bytes::Bytes;

@@ -6,7 +6,6 @@
 //!           2. a response that finds no memory waits, and holds no data meanwhile;
 //!           3. once the pool is tight, a response only ends after its client has read all of it. Until then the
 //!              stream can be ended, which frees its share.
-//! Never     interprets a response.
 
 use crate::memory::{Account, MemoryPool::Responses, Reservation};
 use bytes::Bytes;

@@ -3,7 +3,6 @@
 //!
 //! Owns      how long a request may make no progress.
 //! Holds     a slow client that keeps sending is left alone, and a trickle does not count as sending.
-//! Never     reads a request.
 
 use super::slow_reader::CHECK_INTERVAL;
 use crate::memory::{MemoryPool, Reservation};

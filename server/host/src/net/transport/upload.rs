@@ -6,7 +6,6 @@
 //!           2. the client may send more only after the reader has taken what it sent before;
 //!           3. a client whose connection is throttled may send only what a reader waits for;
 //!           4. a body that breaks off ends with an error.
-//! Never     interprets the content.
 
 use bytes::{Buf as _, Bytes};
 use http_body::{Body as _, Frame, SizeHint};

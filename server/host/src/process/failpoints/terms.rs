@@ -1,11 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The terms of gofail: `2*sleep(100)->50.0%panic("now")->off`.
 //!
-//! Owns      their syntax.
 //! Holds     unsupported terms are refused. These are `break`, which would call a debugger, a `sleep` without a time,
 //!           and a count before a probability, because gofail also counts the times when the probability skips the
 //!           action.
-//! Never     carries out a term.
 
 use cairn_common::syntax::parse_duration_ns;
 use cairn_engine::failpoints::{FailAction, FailTerm};

@@ -4,7 +4,6 @@
 //! Owns      etcd's signing methods, and the reading of keys from PEM (AU-26, AU-28). Private keys are PKCS#8, PKCS#1
 //!           or SEC 1. Public keys are PKCS#8 or PKCS#1, or come in a certificate.
 //! Holds     if both a private and a public key are given, they belong together.
-//! Never     decides what to sign.
 
 use super::JwtConfig;
 use aws_lc_rs::{

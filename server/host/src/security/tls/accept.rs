@@ -4,7 +4,6 @@
 //! Owns      its timeout (TL-11), the choice of a protocol (TL-4), and the check of the address that a certificate
 //!           comes from (TL-5).
 //! Holds     a slow handshake delays no other, because each runs on its connection's own task.
-//! Never     serves a request.
 
 use super::{ListenerTls, handshake_error::HandshakeError, settings};
 use crate::dns::{names_of, resolve_peer};

@@ -8,7 +8,6 @@
 //! Holds     1. the held records are bounded. They are written before the next read, and after any small write, so
 //!              the end of a message is never held back;
 //!           2. holding them needs no copy, because they are the TLS records themselves.
-//! Never     looks at the bytes.
 
 use std::{
     io::{self, IoSlice, Write as _},

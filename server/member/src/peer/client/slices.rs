@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The question with which members compare slices of their stores, and its answer.
 //!
-//! Owns      the form of both, and the check of an answer.
 //! Holds     1. all peers are asked at once, and each has the same bounded time;
 //!           2. a build that does not know the question answers 404, and so takes no part.
 //! Never     compares hashes: `cairn_core::divergence` does.

@@ -2,7 +2,6 @@
 //! Asks other members for the versions of their builds and of their cluster.
 //!
 //! Owns      the question `/version`, and the reading of its answer (VE-1).
-//! Never     decides what follows from the answer.
 
 use super::hashes::PeerAddress;
 use crate::peer::transport::{dialer::PeerDialer, http};

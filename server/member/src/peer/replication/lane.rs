@@ -4,7 +4,6 @@
 //! Owns      the handshake of the member that dials, and the choice between a dial and a callback, and of an upgrade.
 //! Holds     a connection is returned only after the peer has answered with the expected cluster id and member id,
 //!           and has shown that it runs 0.4.0 or later.
-//! Never     sends a message.
 
 use super::{callbacks, greeting::hello};
 use crate::{

@@ -4,7 +4,6 @@
 //! Owns      the number of connections of each caller, and their end.
 //! Holds     a caller never has more than [`CONNECTIONS_MAX`] connections. The newest ones stay, because a connection
 //!           that the caller has given up may look alive here for long.
-//! Never     reads from a connection.
 
 use cairn_core::MemberId;
 use parking_lot::Mutex;

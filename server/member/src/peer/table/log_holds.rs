@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The part of the Raft log that is kept for the receivers of snapshots.
 //!
-//! Owns      the holds and their bounds.
 //! Holds     a hold ends when it is dropped.
 //! Never     releases a segment: the checkpointer does.
 

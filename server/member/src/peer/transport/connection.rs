@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! One HTTP/2 connection to a peer.
 //!
-//! Owns      the connection, its pings, and the check of the peer's welcome.
 //! Holds     dropping a connection closes it.
 //! Never     retries.
 

@@ -3,7 +3,6 @@
 //!
 //! Owns      the bounds of the buckets.
 //! Holds     a latency in the bucket `b + 5` is less than three times as long as one in the bucket `b`, from 4 µs on.
-//! Never     reads a clock.
 
 use std::{array, time::Duration};
 

@@ -3,7 +3,6 @@
 //!
 //! Owns      the form of `--audit-log-level` and `--audit-log-prefix-levels`.
 //! Holds     a range has the highest level of any key in it, so a wide deletion cannot hide behind a quiet prefix.
-//! Never     sees a request.
 
 use std::{cmp::Reverse, str::FromStr};
 

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The settings that a cluster holds for all its members.
 //!
-//! Owns      their table, and the validation of their values.
 //! Never     changes the registry.
 
 pub(crate) mod audit_levels;

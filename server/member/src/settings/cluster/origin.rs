@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The value of the setting `recovered-from`.
 //!
-//! Owns      its spelling.
 //! Never     finds out where a cluster came from: `cairn init` does.
 
 use std::fmt;

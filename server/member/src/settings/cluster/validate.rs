@@ -3,7 +3,6 @@
 //!
 //! Owns      their bounds, and the one form in which each is stored and compared.
 //! Holds     each validator returns that form, and accepts it again unchanged.
-//! Never     applies a value.
 
 use super::{
     audit_levels::{AuditLevels, LevelError},

@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The text form of `auto-compaction-retention`.
-//!
-//! Owns      its parser and its printer.
-//! Never     compacts.
 
 use super::value::FromText;
 use cairn_common::syntax::{TimeUnits, format_duration, parse_int, parse_time_ns};

@@ -1,8 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The columns of the table of flags.
-//!
-//! Owns      [`Flag`], [`FeatureGate`], and the types of their fields.
-//! Never     parses a value.
 
 use self::{FlagGroup::*, FlagKind::*, FlagSupport::*};
 

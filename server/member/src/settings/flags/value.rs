@@ -2,7 +2,6 @@
 //! The types that the value of a flag or of a cluster setting can have.
 //!
 //! Owns      the conversion from text, in Go's syntax, to each of them.
-//! Never     knows what a value means.
 
 use super::row::Flag;
 use cairn_common::syntax::{parse_bool, parse_duration_ns, parse_int, parse_list, parse_uint};

@@ -2,7 +2,6 @@
 //! A member's files, and the disks under them.
 //!
 //! Owns      the data directory, the reserve, and the measurements of free space and fsync latency.
-//! Holds     the promises at the top of each file.
 //! Never     writes the store or the WAL, or raises an alarm: higher layers do.
 
 /// Implements the methods of `Vfs` that a wrapper passes on to one of its fields.

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The file that tells a restarted member that its store has just come from a peer.
 //!
-//! Owns      the file's name.
 //! Holds     the file is only a hint. If it is lost, an operator has to disarm the alarm about the old store.
 //! Never     fails: it logs what goes wrong.
 

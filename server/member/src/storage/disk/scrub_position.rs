@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The file that tells a restarted member where its scrub was.
 //!
-//! Owns      the file's name.
 //! Holds     the file is only a hint. It is never synced, and a member does without one that is lost or corrupt.
 //! Never     fails: it logs what goes wrong.
 

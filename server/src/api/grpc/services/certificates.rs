@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Cairn's own service for the certificates of a cluster that `cairn init` created.
 //!
-//! Owns      the function behind each method.
 //! Holds     each certificate that this member signs or revokes is logged.
 //! Never     sees the private key of a user.
 

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The lock service: the oldest key under a name holds the lock (LOCK rules).
 //!
-//! Owns      when a caller holds a lock.
 //! Holds     two callers never hold the same lock at one time, unless they use the same lease.
 //! Never     keeps state: the queue is in the store, where every client can see it.
 

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Cairn's own service for the settings of the cluster.
 //!
-//! Owns      the function behind its method.
 //! Holds     a value that no member could use, or that would stop all writes, is refused.
 
 use super::{ServiceResult, authorize, service};

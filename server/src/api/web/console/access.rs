@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The Access page: users, certificates and limits.
 //!
-//! Owns      its rows.
 //! Holds     each table has at most [`ROWS_MAX`] rows, and says how many it leaves out.
 //! Never     shows a password or a key.
 

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The pages about the cluster: the overview, the members and the load.
 //!
-//! Owns      which facts each of them shows.
 //! Holds     they show the same facts and the same diagnosis as `cairnctl status`.
 
 use super::{PageFrame, PageRequest, PageResult, RenderMemory, data_page, plot::Plot, redirect};

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What a request for plain values asks for.
 //!
-//! Owns      the key in the path, the parameters, and the conditions.
 //! Holds     a parameter or a condition that would have no effect is refused, so a typing mistake changes no data.
 
 use bytes::Bytes;

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `backup list`: the spans of a continuous backup that can be restored, and single snapshots.
 //!
-//! Owns      their table and their JSON.
 //! Holds     every time in the table can be given to `restore --to`.
 //! Never     decrypts an object, so it needs no key. Of all damage it finds only an empty object.
 

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `user add --with-certificate`: a user, and the files with which a client is that user.
 //!
-//! Owns      these files.
 //! Holds     1. the private key is made here, and only its public half is sent;
 //!           2. a second run keeps the key and renews the certificate, so it also continues an interrupted one.
 //!              Only a revoked key gives way to a new one.

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `undo`: brings keys back as they were, by new writes.
 //!
-//! Owns      the flags, what is shown of a plan, and the question before it runs.
 //! Holds     1. nothing is written before the plan was shown and accepted;
 //!           2. the command that continues a plan is printed before the first of several transactions.
 //! Never     keeps a file: `--planned-at` makes the same plan again.

@@ -3,7 +3,6 @@
 //!
 //! Owns      a waker for each stream, and the list of those that were woken.
 //! Holds     a stream is in the list at most once, and any number of wake-ups wake the task once.
-//! Never     polls a stream.
 
 use cairn_http2::StreamId;
 use parking_lot::{Mutex, MutexGuard};

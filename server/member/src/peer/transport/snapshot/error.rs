@@ -3,7 +3,6 @@
 //!
 //! Owns      the errors of both ends, the time after which a silent connection counts as broken, and the pause after
 //!           a failure.
-//! Never     decides whether to retry.
 
 use crate::peer::transport::{connection::DialError, wire::FrameError};
 use cairn_engine::Error as EngineError;
