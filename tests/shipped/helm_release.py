@@ -21,7 +21,7 @@ from support import sh
 from typist import Fill, Job, filled
 from writers import Writer
 
-CHART = "cairn-chart-0.4.0.tar.gz"
+CHART = "cairn-chart-0.5.0.tar.gz"
 BEGAN = time.monotonic()
 
 

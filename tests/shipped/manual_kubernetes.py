@@ -525,7 +525,7 @@ by_name = {scene.__name__: scene for scene in SCENES}
 chosen = [by_name[name] for name in CHOSEN] or SCENES
 sh(f"ln -s {CAIRN} bin/cairn; ln -s {CAIRNCTL} bin/cairnctl; ln -s {PACKED_CHART} {CHART}")
 cluster = KubernetesCluster(CAIRN, KUBERNETES, TOOLS, HELM, GUEST)
-cluster.import_image(derive_image(IMAGE, "0.4.0"))
+cluster.import_image(derive_image(IMAGE, "0.5.0"))
 sh("kubectl label namespace default pod-security.kubernetes.io/enforce=restricted")
 for scene in chosen:
     print(f"== {scene.__name__}")

@@ -22,7 +22,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: backup
-          image: localhost/cairn:0.4.0
+          image: localhost/cairn:0.5.0
           # TARGET, and the variables that begin with AWS_.
           envFrom:
             - secretRef: { name: cairn-backup }

@@ -63,7 +63,7 @@ spec:
             matchLabels: { app.kubernetes.io/name: cairn }
       containers:
         - name: cairn
-          image: localhost/cairn:0.4.0
+          image: localhost/cairn:0.5.0
           env:
             - name: POD
               valueFrom: { fieldRef: { fieldPath: metadata.name } }

@@ -19,7 +19,7 @@ spec:
     seccompProfile: { type: RuntimeDefault }
   containers:
     - name: etcd
-      image: localhost/cairn:0.4.0
+      image: localhost/cairn:0.5.0
       command:
         - etcd
         - --name=NODE_NAME

@@ -2,6 +2,6 @@
 apiVersion: v2
 name: cairn
 description: A key-value store with the API of etcd, whose members look after themselves
-version: 0.4.0
-appVersion: 0.4.0
+version: 0.5.0
+appVersion: 0.5.0
 kubeVersion: ">=1.26.0-0"

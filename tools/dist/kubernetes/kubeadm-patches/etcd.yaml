@@ -6,7 +6,7 @@ spec:
     runAsUser: 0
   containers:
     - name: etcd
-      image: localhost/cairn:0.4.0
+      image: localhost/cairn:0.5.0
       securityContext:
         allowPrivilegeEscalation: false
         readOnlyRootFilesystem: true
