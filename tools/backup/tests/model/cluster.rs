@@ -103,7 +103,6 @@ impl Member {
                     after_second: step.after_second,
                     until_second: step.until_second,
                     revision: step.revision,
-                    ..Default::default()
                 }
             });
         let mut response = ChangesResponse {
@@ -124,13 +123,7 @@ impl Member {
         let marks = marks_from(&history, after + 1)
             .take_while(|mark| mark.revision < next_main - i64::from(next_sub == 0));
         let changes = page.iter().map(record).collect();
-        response.batch = Some(ChangeBatch {
-            changes,
-            marks: marks.collect(),
-            state: Some(state),
-            steps,
-            ..Default::default()
-        });
+        response.batch = Some(ChangeBatch { changes, marks: marks.collect(), state: Some(state), steps });
         response.revision = next_main - 1;
         response.next_sub = next_sub;
         response.cursor = Some(ChangesCursor { process: self.process, index, ..Default::default() });
@@ -151,11 +144,7 @@ impl Member {
             ..Default::default()
         };
         let Some(known) = known else {
-            let lease = |(id, ttl_s): (&i64, &i64)| LeaseChange {
-                id: *id,
-                ttl_s: Some(*ttl_s),
-                ..Default::default()
-            };
+            let lease = |(id, ttl_s): (&i64, &i64)| LeaseChange { id: *id, ttl_s: Some(*ttl_s) };
             state.leases = last.state.leases.iter().map(lease).collect();
             state.has_all_leases = true;
             state.access = Some(last.state.access.clone());
@@ -180,7 +169,7 @@ impl Member {
             (&kv.key, kv.create_revision, kv.version, kv.lease).hash(&mut hasher);
             hasher.finish() as u32
         });
-        RevisionFingerprint { second, checksum, ..Default::default() }
+        RevisionFingerprint { second, checksum }
     }
 
     fn base(&self) -> Vec<BaseResponse> {
@@ -202,7 +191,6 @@ impl Member {
             history_id: Some(history.id),
             batch: Some(batch),
             is_last,
-            ..Default::default()
         };
         let last = response(ChangeBatch::default(), true);
         batches.into_iter().map(|batch| response(batch, false)).chain([last]).collect()
@@ -222,12 +210,7 @@ fn step_of(entry: &Entry) -> Option<StateUpdate> {
 
 fn marks_from(history: &History, revision: i64) -> impl Iterator<Item = TimeMark> {
     let marks = history.timeline.from_revision(revision);
-    marks.map(|mark| TimeMark {
-        second: mark.second,
-        revision: mark.revision,
-        is_exact: mark.is_exact,
-        ..Default::default()
-    })
+    marks.map(|mark| TimeMark { second: mark.second, revision: mark.revision, is_exact: mark.is_exact })
 }
 
 /// Returns the changes from a revision and sub revision on, and the place of the next. A page ends inside a revision
@@ -243,12 +226,7 @@ fn page_from(history: &History, from: (i64, i64)) -> (&[MirrorChange], (i64, i64
 }
 
 fn record(change: &MirrorChange) -> ChangeRecord {
-    ChangeRecord {
-        pair: change.kv.encode_to_vec().into(),
-        sub: change.sub,
-        is_deletion: change.delete,
-        ..Default::default()
-    }
+    ChangeRecord { pair: change.kv.encode_to_vec().into(), sub: change.sub, is_deletion: change.delete }
 }
 
 impl Connection {

@@ -257,7 +257,7 @@ impl History {
             Some(ttl_s) => entry.state.leases.insert(id, ttl_s),
             None => entry.state.leases.remove(&id),
         };
-        entry.lease_change = Some(LeaseChange { id, ttl_s, ..Default::default() });
+        entry.lease_change = Some(LeaseChange { id, ttl_s });
     }
 
     /// Appends an entry that puts or deletes these keys.
