@@ -6,7 +6,7 @@
 //!              and a follower without room falls behind and catches up later;
 //!           2. if the others need this member, or it is alone, it raises the alarm NOSPACE. Then all members refuse
 //!              writes that take room, and the WAL's reserve is left for requests that make room.
-//! Never     ends the alarm: `quota` does.
+//! Never     ends the alarm: `upkeep::quota` does.
 
 use crate::{
     handle::Member,

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Lets a healthy peer serve the clients of this member while its disk or its link to the leader fails.
 //!
-//! Owns      the sending side. `peers::forwarded` is the other one.
+//! Owns      the sending side. `peer::server::forwarded` is the other one.
 //! Holds     the peer authorizes each request by the client's own credentials, and never forwards it again.
 //! Never     sends a write that this member has begun to execute.
 

@@ -2,7 +2,7 @@
 //! What a member knows about the other members.
 //!
 //! Owns      the table of peers, the messages that wait for them, and what is kept for their snapshots.
-//! Never     streams messages or admits a caller: `replication` and `peers` do.
+//! Never     streams messages or admits a caller: `replication` and `server` do.
 
 mod inbound;
 mod log_holds;

@@ -2,7 +2,7 @@
 //! What the writes and the checkpointer share about the quota.
 //!
 //! Owns      whether room is being reclaimed, and when a store counts as full.
-//! Never     refuses a write, or ends an alarm: `QuotaEnforcer` and `QuotaMonitor` do.
+//! Never     refuses a write, or ends an alarm: `Member::check_quota` and `QuotaMonitor` do.
 
 use cairn_core::quota::QuotaUsage;
 use parking_lot::Mutex;

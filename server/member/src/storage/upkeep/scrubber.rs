@@ -7,7 +7,7 @@
 //!           3. a restarted member finishes the pass that was interrupted, and then makes a whole one at once. So it
 //!              reaches the end of a store of any size, however often it restarts;
 //!           4. corruption in the WAL ends no member. Parity repairs it, or a checkpoint makes its entries unnecessary.
-//! Never     repairs the store, or raises an alarm: `monitors::damage` does.
+//! Never     repairs the store, or raises an alarm: `storage::damage` does.
 
 use crate::{
     state::{CheckpointMessage, shared::SharedState},

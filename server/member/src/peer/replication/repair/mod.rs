@@ -2,7 +2,7 @@
 //! Gives a member whose store is corrupt the store of a peer.
 //!
 //! Owns      both ends of that exchange, and the swap of the two files.
-//! Never     decides that a running member needs a repair: `monitors::damage` does.
+//! Never     decides that a running member needs a repair: `storage::damage` does.
 
 mod at_start;
 mod fetch;
