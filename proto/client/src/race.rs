@@ -42,7 +42,7 @@ pub fn set_resolver(resolver: Resolver) {
     RESOLVER.get_or_init(|| resolver);
 }
 
-/// Like [`connect`](connect), for a caller that has resolved the name, and creates its own sockets.
+/// Like [`connect`], for a caller that has resolved the name, and creates its own sockets.
 ///
 /// # Errors
 /// If no address answers: the error of the address that failed last.

@@ -30,7 +30,7 @@ const SIDE_FILES: [&str; 3] = ["LOCK", "peers", "reserve"];
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Enumeration)]
 #[repr(i32)]
 pub enum UndoState {
-    /// It has passed [`check_undo`], but could still go on with the takeover.
+    /// It has passed [`DataDirs::check_undo`], but could still go on with the takeover.
     Clean = 0,
     Aborted = 1,
     Unsealed = 2,

@@ -21,9 +21,9 @@ use std::{
 /// The policy for a streaming body whose client does not read. Each stream must choose.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WhenUnread {
-    /// See [`Body::pausable`].
+    /// See [`ResponseBody::pausable`].
     Pause,
-    /// See [`Body::impatient`].
+    /// See [`ResponseBody::impatient`].
     End,
     /// It waits with one message. Its messages must be tiny, and it must hold nothing that other clients need.
     Wait,
