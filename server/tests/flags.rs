@@ -258,8 +258,12 @@ fn every_flag_does_what_its_class_says() {
                 judged.unwrap_or_else(|error| panic!("--{}: {error}", flag.name));
             }
             FlagSupport::NoEffect(_) | FlagSupport::Ignored => {
-                let (config, remarks) = judged.unwrap_or_else(|error| panic!("--{}: {error}", flag.name));
+                let (mut config, remarks) = judged.unwrap_or_else(|error| panic!("--{}: {error}", flag.name));
                 assert!(warned(&remarks), "--{}={value} is accepted in silence", flag.name);
+                if flag.name == "v2-deprecation" {
+                    // Only a takeover reads it, to learn whether it may drop etcd's keys of version 2.
+                    assert_eq!(std::mem::take(&mut config.flags.v2_deprecation), value);
+                }
                 assert_eq!(config, defaults(), "--{}", flag.name);
             }
             FlagSupport::Refused(why) => {

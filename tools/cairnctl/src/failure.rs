@@ -4,7 +4,7 @@
 //! Owns      the table of exit codes, which `--help` prints. Those that etcdctl has are the same (CV-1).
 //!           It also owns the advice that follows a refusal or a failed connection.
 
-use crate::{print, program::stands_in};
+use crate::{log, program::stands_in};
 use cairn_backup::{BackupError, ErrorKind};
 use cairn_cli::signals::{StopSignal, StopSignals};
 use cairn_client::TransportError;
@@ -114,7 +114,7 @@ impl Failure {
         if !stands_in() {
             return self;
         }
-        print::log_line("warn", "retrying of unary invoker failed", &[("error", &self.text)]);
+        log::line("warn", "retrying of unary invoker failed", &[("error", &self.text)]);
         Failure::deadline()
     }
 

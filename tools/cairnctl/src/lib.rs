@@ -12,6 +12,7 @@ mod failure;
 mod flags;
 mod image;
 mod json;
+mod log;
 mod moment;
 mod pairs;
 mod print;

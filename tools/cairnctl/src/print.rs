@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What a command prints: its answer in the format that `--write-out` names, tables, log lines and questions.
+//! What a command prints: its answer in the format that `--write-out` names, tables and questions.
 //!
 //! Owns      the formats (OF-1 to OF-8), and the parts that many answers share: headers and pairs.
 //! Holds     standard output has results only.
@@ -7,9 +7,9 @@
 use crate::{
     failure::{Failure, FailureCode, Outcome},
     flags::FlagValues,
-    json::{self, Base64, Object},
-    program::{ProgramName, stands_in},
-    text::{hex_escaped, quoted, timestamp, visible_yaml},
+    json::{Base64, Object},
+    program::stands_in,
+    text::{hex_escaped, quoted, visible_yaml},
 };
 use cairn_cli::table::{Align, GAP, TableLayout, WidthUnit};
 use cairn_proto::{etcdserverpb::ResponseHeader, mvccpb::KeyValue};
@@ -271,26 +271,6 @@ fn paragraph(head: &[String], row: &[String]) -> String {
         }
     }
     text
-}
-
-/// Writes a log line of etcd's tools to standard error: in columns as `etcdutl`, and as JSON otherwise. Scripts search
-/// for these lines (CV-4, UT-1).
-#[track_caller]
-pub(crate) fn log_line(level: &str, message: &str, fields: &[(&str, &str)]) {
-    let time = timestamp();
-    let location = std::panic::Location::caller();
-    let caller = format!("{}:{}", location.file().rsplit("src/").next().unwrap_or_default(), location.line());
-    if ProgramName::called() == ProgramName::Etcdutl {
-        let fields: Vec<String> =
-            fields.iter().map(|(name, value)| format!("\"{name}\": {}", json::to_string(value))).collect();
-        let fields = if fields.is_empty() { String::new() } else { format!("\t{{{}}}", fields.join(", ")) };
-        return eprintln!("{time}\t{level}\t{caller}\t{message}{fields}");
-    }
-    let head = [("level", level), ("ts", &time), ("caller", &caller), ("msg", message)];
-    eprintln!(
-        "{}",
-        head.iter().chain(fields).fold(Object::new(), |line, (name, value)| line.optional(name, value))
-    );
 }
 
 /// Asks for a password at the terminal, without showing it.

@@ -243,9 +243,14 @@ fn is_above_item(line: &str) -> bool {
     is_comment || line.starts_with("#[")
 }
 
+fn without_visibility(line: &str) -> &str {
+    let visibilities = ["pub ", "pub(crate) ", "pub(super) "];
+    visibilities.iter().find_map(|visibility| line.strip_prefix(visibility)).unwrap_or(line)
+}
+
 fn function_name(line: &str) -> Option<&str> {
-    let line = line.trim_start();
-    let rest = ["fn ", "pub fn ", "async fn ", "pub async fn "].iter().find_map(|p| line.strip_prefix(p))?;
+    let line = without_visibility(line.trim_start());
+    let rest = ["fn ", "async fn "].iter().find_map(|p| line.strip_prefix(p))?;
     rest.split(|c: char| !(c.is_alphanumeric() || c == '_')).next()
 }
 
@@ -267,7 +272,7 @@ fn item_end(lines: &[&str], head: usize) -> usize {
 fn constants_of(lines: &[&str]) -> Vec<(String, String)> {
     let mut found = Vec::new();
     for (i, line) in lines.iter().enumerate() {
-        let line = line.strip_prefix("pub ").unwrap_or(line);
+        let line = without_visibility(line);
         let Some(rest) = line.strip_prefix("const ").or_else(|| line.strip_prefix("static ")) else {
             continue;
         };

@@ -8,8 +8,8 @@ use super::{CommandAction, CommandSpec, Invocation};
 use crate::{
     failure::{Failure, FailureCode, Outcome},
     flags::{FlagKind, FlagSpec, FlagValues, joined, number, switch, text},
-    image,
-    print::{self, format_name},
+    image, log,
+    print::format_name,
     program::stands_in,
     report::{EventReporter, JSON},
 };
@@ -122,11 +122,7 @@ fn snapshot(Invocation { values, arguments, .. }: &Invocation) -> Outcome {
     let new =
         cli::RestoreArgs { skip_hash_check: values.switch("skip-hash-check"), ..new_member(values, file)? };
     if values.is_set(MAP_SIZE.name) {
-        print::log_line(
-            "warn",
-            "--initial-memory-map-size has no effect: a store sizes its own mapping",
-            &[],
-        );
+        log::line("warn", "--initial-memory-map-size has no effect: a store sizes its own mapping", &[]);
     }
     if stands_in() {
         return as_etcdutl(new);
@@ -152,7 +148,7 @@ fn as_etcdutl(new: cli::RestoreArgs) -> Outcome {
     let file = new.file.display().to_string();
     let dir = new.dir.display().to_string();
     let paths = [("path", file.as_str()), ("data-dir", &dir)];
-    print::log_line("info", "restoring snapshot", &paths);
+    log::line("info", "restoring snapshot", &paths);
     if !new.file.exists() {
         return Err(Failure::error(format!("open {file}: no such file or directory")));
     }
@@ -166,13 +162,9 @@ fn as_etcdutl(new: cli::RestoreArgs) -> Outcome {
     let cluster = &report["new_cluster"];
     for member in cluster["members"].as_array().into_iter().flatten() {
         let ids = [("cluster-id", &cluster["cluster_id"]), ("added-peer-id", &member["member_id"])];
-        print::log_line(
-            "info",
-            "added member",
-            &ids.map(|(name, id)| (name, id.as_str().unwrap_or_default())),
-        );
+        log::line("info", "added member", &ids.map(|(name, id)| (name, id.as_str().unwrap_or_default())));
     }
-    print::log_line("info", "restored snapshot", &paths);
+    log::line("info", "restored snapshot", &paths);
     Ok(())
 }
 

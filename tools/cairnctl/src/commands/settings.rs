@@ -12,7 +12,7 @@ use crate::{
     contexts,
     failure::{Failure, Outcome},
     flags::{self, FlagValues},
-    print,
+    log,
     program::{ProgramName, stands_in},
     raw,
 };
@@ -98,7 +98,7 @@ fn variables(values: &mut FlagValues, command: &str, ignored: &[String]) -> Outc
         if stands_in() && flag.is_some_and(|flag| values.is_set(flag.name)) {
             let reason = "conflicting environment variable is shadowed by corresponding command-line flag (either unset \
                        environment variable or disable flag))";
-            print::log_line("fatal", reason, &field);
+            log::line("fatal", reason, &field);
             return Err(Failure::error(""));
         }
         let is_other_login = !stands_in() && OTHER_LOGINS.contains(&name.as_str());
@@ -108,7 +108,7 @@ fn variables(values: &mut FlagValues, command: &str, ignored: &[String]) -> Outc
             && !command.is_empty()
             && !(command == "watch" && name.starts_with("ETCDCTL_WATCH_"))
         {
-            print::log_line("warn", "unrecognized environment variable", &field);
+            log::line("warn", "unrecognized environment variable", &field);
         }
     }
     Ok(())

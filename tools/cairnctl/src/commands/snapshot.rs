@@ -8,6 +8,7 @@ use crate::{
     flags::{FlagSpec, text},
     image::{self, PartialFile, SnapshotStatus, inspect},
     json::Object,
+    log,
     print::{self, FieldLines, OutputFormat},
     program::stands_in,
     text::size as si_size,
@@ -131,7 +132,7 @@ async fn save(call: Invocation) -> Outcome {
     }
     let version = image::guarded(format!("{to} was not written"), connect_and_fetch).await?;
     if stands_in() {
-        print::log_line("info", "saved", &[("path", to)]);
+        log::line("info", "saved", &[("path", to)]);
     }
     print::line(format!("Snapshot saved at {to}"))?;
     if version.is_empty() { Ok(()) } else { print::line(format!("Server version {version}")) }

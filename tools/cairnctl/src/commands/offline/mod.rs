@@ -13,6 +13,7 @@ use crate::{
     flags::{FlagSpec, duration, number, switch, text},
     image,
     json::Object,
+    log,
     print::{self, FieldLines, OutputFormat},
     program::stands_in,
     text::size,
@@ -125,7 +126,7 @@ fn require(call: &Invocation, flags: &[&str]) -> Outcome {
 /// Reports a step: in the log output as `etcdutl`, and as a result otherwise.
 fn log_event(call: &Invocation, level: &str, message: &str, fields: &[(&str, &str)]) -> Outcome {
     if stands_in() {
-        print::log_line(level, message, fields);
+        log::line(level, message, fields);
         return Ok(());
     }
     print::line(if call.printer.format == OutputFormat::Json {
