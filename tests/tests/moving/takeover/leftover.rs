@@ -165,3 +165,19 @@ async fn the_last_swap_restores_the_quorum_after_a_compaction_and_the_failure_of
     swap(&mut servers[0]).await.expect("its database has the hash of the remaining store");
     assert_eq!(etcdctl(&servers[0], "get taken-over"), "taken-over\nv\n");
 }
+
+#[tokio::test]
+async fn the_last_swap_restores_the_quorum_after_the_only_other_member_has_restarted() {
+    let Some(etcd) = tools::etcd() else { return };
+    let (mut servers, _) = with_early_snapshot(&etcd).await;
+    for server in &mut servers[1..] {
+        swap(server).await.expect("a takeover");
+    }
+    wait_for_store(&servers[2], &etcd).await;
+    etcdctl(&servers[2], "put taken-over v");
+    servers.iter_mut().for_each(Server::kill);
+    // It has lost the hashes that it made for the last etcd, so that member must ask its store.
+    servers[2].begin();
+    swap(&mut servers[0]).await.expect("its database has the hash of the remaining store");
+    assert_eq!(etcdctl(&servers[0], "get taken-over"), "taken-over\nv\n");
+}

@@ -3,7 +3,8 @@
 //!
 //! Owns      the check of the headers in which a member names its cluster, itself and the member it asks.
 //! Holds     1. only members get answers about leases, hashes and promotions;
-//!           2. a request without names is answered only if the caller has shown a member's certificate.
+//!           2. a request without names is answered only if the caller has shown a member's certificate, or if it asks
+//!              for the hash that a takeover still needs.
 //! Never     reads a body, or guards the records of `/members`: a new member asks for them before it has an id.
 
 use crate::{
@@ -25,14 +26,22 @@ use http::{HeaderMap, Response, StatusCode};
 pub(crate) enum CallerKind {
     /// The caller has named itself, and is a member.
     Member,
-    /// The caller has shown a member's certificate, but does not say which member it is.
-    Certified,
+    /// The caller does not say which member it is.
+    Unnamed,
 }
 
-/// Checks the caller of a plain request. `is_certified` says that the caller has shown a member's certificate.
+/// Returns whether a member may still have to be swapped, in a cluster that was taken over from etcd. Before such a member
+/// joins, it compares its database with this store. It asks for the hash as etcd does, without names.
+pub(super) fn may_await_swap(shared: &SharedState) -> bool {
+    let is_missing = |id| id != shared.member_id.0 && !shared.peers.has_called(id);
+    shared.options.takeover_tag.is_some()
+        && shared.cluster.view().members.iter().any(|member| is_missing(member.id))
+}
+
+/// Checks the caller of a plain request.
 pub(super) fn admit(
     shared: &SharedState,
-    is_certified: bool,
+    allows_unnamed: bool,
     headers: &HeaderMap,
 ) -> Result<CallerKind, PeerRejection> {
     let id = |name| {
@@ -40,8 +49,8 @@ pub(super) fn admit(
         text.map(|text| u64::from_str_radix(text, 16).unwrap_or_default())
     };
     let Some((from, to)) = id(FROM).zip(id(TO)) else {
-        return if is_certified {
-            Ok(CallerKind::Certified)
+        return if allows_unnamed {
+            Ok(CallerKind::Unnamed)
         } else {
             Err(forbidden("it does not say which member it is"))
         };

@@ -75,7 +75,7 @@ async fn promote(
         (Some(token), _) => Caller::with_token(token),
         // The member that asks has already checked its client.
         (None, CallerKind::Member) => Caller::Itself,
-        (None, CallerKind::Certified) => Caller::Nobody,
+        (None, CallerKind::Unnamed) => Caller::Nobody,
     };
     let member = member.called_by(caller);
     let promoted = async {

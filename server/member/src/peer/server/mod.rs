@@ -12,7 +12,10 @@ mod unknown_callers;
 use crate::{
     handle::Member,
     peer::{
-        client::health::{DISK_SPACE, PROGRESS, progress_text, space_text},
+        client::{
+            health::{DISK_SPACE, PROGRESS, progress_text, space_text},
+            members::HASH_KV,
+        },
         transport::http::reply,
     },
 };
@@ -46,7 +49,8 @@ pub async fn serve_from(
     if forwarded::is_ours(path) {
         return forwarded::serve(shared, is_certified, request).await.unwrap_or_else(Into::into);
     }
-    match callers::admit(shared, is_certified, request.headers()) {
+    let allows_unnamed = is_certified || (path == HASH_KV && callers::may_await_swap(shared));
+    match callers::admit(shared, allows_unnamed, request.headers()) {
         Ok(_) if leases::is_ours(path) => leases::serve(member, request).await,
         Ok(_) if path == DISK_SPACE => {
             reply(StatusCode::OK, space_text(shared.disk.space.shortage().borrow().is_some()))

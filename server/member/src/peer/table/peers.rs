@@ -172,6 +172,11 @@ impl Peers {
         self.leader_priorities.lock().insert(id, priority);
     }
 
+    /// Returns whether a peer has opened a stream to this member since this member started.
+    pub(crate) fn has_called(&self, id: u64) -> bool {
+        self.leader_priorities.lock().contains_key(&id)
+    }
+
     /// Returns a peer's `--leader-priority`. One that has not called yet outranks nobody.
     pub(crate) fn leader_priority(&self, id: u64) -> i64 {
         self.leader_priorities.lock().get(&id).copied().unwrap_or(i64::MIN)
