@@ -45,25 +45,25 @@ mod model {
         static PLANTED: Cell<Option<Mistake>> = const { Cell::new(None) };
     }
 
-    pub fn plant(mistake: Mistake) {
+    pub(crate) fn plant(mistake: Mistake) {
         PLANTED.set(Some(mistake));
     }
 
-    pub fn is_planted(mistake: Mistake) -> bool {
+    pub(crate) fn is_planted(mistake: Mistake) -> bool {
         PLANTED.get() == Some(mistake)
     }
 
-    pub struct Mutex<T>(loom::sync::Mutex<T>);
+    pub(crate) struct Mutex<T>(loom::sync::Mutex<T>);
 
     /// It is empty only while its thread waits on a [`Condvar`].
-    pub struct MutexGuard<'a, T>(Option<loom::sync::MutexGuard<'a, T>>);
+    pub(crate) struct MutexGuard<'a, T>(Option<loom::sync::MutexGuard<'a, T>>);
 
     impl<T> Mutex<T> {
-        pub fn new(value: T) -> Mutex<T> {
+        pub(crate) fn new(value: T) -> Mutex<T> {
             Mutex(loom::sync::Mutex::new(value))
         }
 
-        pub fn lock(&self) -> MutexGuard<'_, T> {
+        pub(crate) fn lock(&self) -> MutexGuard<'_, T> {
             MutexGuard(Some(self.0.lock().expect("a panic ends the test")))
         }
     }
@@ -82,37 +82,37 @@ mod model {
         }
     }
 
-    pub struct Condvar(loom::sync::Condvar);
+    pub(crate) struct Condvar(loom::sync::Condvar);
 
     impl Condvar {
-        pub fn new() -> Condvar {
+        pub(crate) fn new() -> Condvar {
             Condvar(loom::sync::Condvar::new())
         }
 
-        pub fn wait<T>(&self, guard: &mut MutexGuard<'_, T>) {
+        pub(crate) fn wait<T>(&self, guard: &mut MutexGuard<'_, T>) {
             let held = guard.0.take().expect("its thread does not wait yet");
             guard.0 = Some(self.0.wait(held).expect("a panic ends the test"));
         }
 
         /// It never times out, so no timer can hide a lost wake-up.
-        pub fn wait_for<T>(&self, guard: &mut MutexGuard<'_, T>, _: Duration) {
+        pub(crate) fn wait_for<T>(&self, guard: &mut MutexGuard<'_, T>, _: Duration) {
             self.wait(guard);
         }
 
-        pub fn notify_one(&self) {
+        pub(crate) fn notify_one(&self) {
             self.0.notify_one();
         }
     }
 
     /// Stands for tokio's runtime. The tests poll their tasks themselves.
-    pub struct Handle;
+    pub(crate) struct Handle;
 
     impl Handle {
-        pub fn current() -> Handle {
+        pub(crate) fn current() -> Handle {
             Handle
         }
 
-        pub fn enter(&self) -> &Handle {
+        pub(crate) fn enter(&self) -> &Handle {
             self
         }
     }
