@@ -11,6 +11,7 @@
 
 use crate::{
     Dialer, Endpoint, EndpointAddress, EndpointEvent,
+    dialer::EndpointReporter,
     error::timed_out,
     link::LinkStats,
     race,
@@ -79,6 +80,7 @@ pub struct ConnectionOptions {
     /// A unary call can be retried until this much of its response has arrived. The channel holds that much.
     pub prefetch_bytes: usize,
     pub frame_bytes_max: u32,
+    pub reporter: EndpointReporter,
     /// An endpoint may stand for several members, so a new connection to it may reach a better one.
     pub(crate) is_balanced: bool,
     /// A connection without streams is closed once it has been silent this long.
@@ -97,6 +99,7 @@ impl Default for ConnectionOptions {
             connection_window_bytes: WINDOW_BYTES_MAX,
             prefetch_bytes: 4 << 20,
             frame_bytes_max: 16 << 10,
+            reporter: |_, _| {},
             is_balanced: false,
             idle_timeout: None,
         }
@@ -128,7 +131,7 @@ pub struct Connection {
 
 struct ConnectionState {
     endpoint: Endpoint,
-    dialer: Arc<dyn Dialer>,
+    reporter: EndpointReporter,
     origin: Uri,
     sender: SendRequest<Bytes>,
     last_read: LastRead,
@@ -182,7 +185,7 @@ impl Connection {
         let shared = Arc::new(ConnectionState {
             origin: origin.unwrap_or_else(|_| Uri::from_static("http://localhost")),
             endpoint: endpoint.clone(),
-            dialer,
+            reporter: options.reporter,
             sender,
             last_read,
             last_request: Mutex::new(None),
@@ -270,8 +273,9 @@ async fn handshake(
     link: &LinkStats,
 ) -> io::Result<(SendRequest<Bytes>, Driver, LastRead)> {
     let start = Instant::now();
-    let io =
-        timeout(options.dial_timeout, dialer.dial(endpoint, address)).await.map_err(|_| timed_out())??;
+    let io = timeout(options.dial_timeout, dialer.dial(endpoint, address, "h2"))
+        .await
+        .map_err(|_| timed_out())??;
     link.record_setup(start.elapsed());
     let (socket, last_read) = TrackedSocket::new(io, link.clone());
     let mut builder = h2::client::Builder::new();
@@ -396,7 +400,7 @@ impl ConnectionState {
         if answer.is_err() && self.last_read.get() == last_read {
             self.retired.store(true, Relaxed);
             self.unresponsive.send_replace(true);
-            self.dialer.report(&self.endpoint, EndpointEvent::Failed(&timed_out()));
+            (self.reporter)(&self.endpoint, EndpointEvent::Failed(&timed_out()));
         }
     }
 

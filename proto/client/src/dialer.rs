@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What the client needs from the application: sockets with TLS, and a hook for the state of endpoints.
+//! What the client needs from the application: sockets, with TLS where it is needed.
 //!
 //! Never     speaks TLS or HTTP.
 
@@ -19,21 +19,22 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 /// Opens the sockets of a client.
 pub trait Dialer: Send + Sync {
     /// Connects to `endpoint`, with TLS if it needs that. If its name has several addresses, `address` is the one to
-    /// use.
+    /// use. `protocol` is the name that the TLS handshake asks for: `h2` or `http/1.1`.
     fn dial<'a>(
         &'a self,
         endpoint: &'a Endpoint,
         address: Option<SocketAddr>,
+        protocol: &'a str,
     ) -> BoxFuture<'a, io::Result<Box<dyn Io>>>;
 
     /// Returns whether [`Dialer::dial`] uses TLS for `endpoint`.
     fn uses_tls(&self, endpoint: &Endpoint) -> bool {
         endpoint.uses_tls(false)
     }
-
-    /// The client calls this when the state of an endpoint changes. Each application writes its own log message.
-    fn report(&self, _endpoint: &Endpoint, _event: EndpointEvent<'_>) {}
 }
+
+/// Hears when the state of an endpoint changes. Each application writes its own log message.
+pub(crate) type EndpointReporter = fn(&Endpoint, EndpointEvent<'_>);
 
 /// A change in the state of an endpoint.
 #[derive(Clone, Copy, Debug)]

@@ -236,7 +236,7 @@ impl ConnectionPool {
             slot.dial = None;
             match (opened, slot.failure.take()) {
                 (Ok(connection), _) => {
-                    self.dialer.report(endpoint, EndpointEvent::Connected);
+                    (self.options.reporter)(endpoint, EndpointEvent::Connected);
                     if std::mem::take(&mut slot.is_suspect) {
                         slot.connections.clear();
                     }
@@ -244,7 +244,7 @@ impl ConnectionPool {
                 }
                 (Err(cause), earlier) => {
                     if earlier.is_none() {
-                        self.dialer.report(endpoint, EndpointEvent::Failed(&cause));
+                        (self.options.reporter)(endpoint, EndpointEvent::Failed(&cause));
                     }
                     slot.failure = Some(DialFailure::new(cause, earlier));
                 }

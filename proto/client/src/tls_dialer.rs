@@ -4,7 +4,7 @@
 //! Owns      which endpoints get TLS, and the handshake.
 //! Holds     each new connection asks for the current TLS configuration, so it gets a renewed certificate.
 
-use crate::{Dialer, Endpoint, EndpointEvent, Io, error::timed_out, open_socket};
+use crate::{Dialer, Endpoint, Io, error::timed_out, open_socket};
 use futures_util::future::BoxFuture;
 use rustls::{CertificateError, ClientConfig, pki_types::ServerName};
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
@@ -24,20 +24,14 @@ pub struct TlsDialer {
     pub server_name: Option<String>,
     /// The timeout for the socket connection, and again for the TLS handshake.
     pub step_timeout: Option<Duration>,
-    pub reporter: Option<fn(&Endpoint, EndpointEvent<'_>)>,
 }
 
 impl TlsDialer {
-    /// Connects for HTTP/1.1.
-    pub async fn dial_http1(&self, endpoint: &Endpoint) -> io::Result<Box<dyn Io>> {
-        self.open(endpoint, None, false).await
-    }
-
     async fn open(
         &self,
         endpoint: &Endpoint,
         address: Option<SocketAddr>,
-        http2: bool,
+        protocol: &str,
     ) -> io::Result<Box<dyn Io>> {
         // Endpoints can be added later, for example from the list of members.
         if !self.uses_tls(endpoint) && (self.requires_tls || endpoint.uses_tls(false)) {
@@ -51,7 +45,7 @@ impl TlsDialer {
             _ => return Ok(socket),
         };
         let mut config = tls();
-        if !http2 {
+        if protocol != "h2" {
             Arc::make_mut(&mut config).alpn_protocols.clear();
         }
         let name = self.server_name.as_deref().unwrap_or(endpoint.host());
@@ -71,18 +65,13 @@ impl Dialer for TlsDialer {
         &'a self,
         endpoint: &'a Endpoint,
         address: Option<SocketAddr>,
+        protocol: &'a str,
     ) -> BoxFuture<'a, io::Result<Box<dyn Io>>> {
-        Box::pin(self.open(endpoint, address, true))
+        Box::pin(self.open(endpoint, address, protocol))
     }
 
     fn uses_tls(&self, endpoint: &Endpoint) -> bool {
         self.tls.is_some() && endpoint.uses_tls(self.tls_by_default)
-    }
-
-    fn report(&self, endpoint: &Endpoint, event: EndpointEvent<'_>) {
-        if let Some(report) = self.reporter {
-            report(endpoint, event);
-        }
     }
 }
 

@@ -7,7 +7,7 @@
 //! Never     caches a response: a cache would serve a client whose permissions were revoked.
 
 use crate::{
-    DialSettings, ProxyHost, ProxyRegistration,
+    DialSettings, ProxyRegistration,
     codec::{self, RawDecoder, ResponseChunks, decode, head},
     feeds::SharedWatches,
     members,
@@ -19,6 +19,7 @@ use crate::{
     watch,
 };
 use bytes::Bytes;
+use cairn_client::Dialer;
 use cairn_client::TransportError;
 use cairn_proto::{
     errors, etcdserverpb as pb,
@@ -76,9 +77,14 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// Creates a proxy, and starts its background tasks on the current runtime.
-    pub fn spawn(settings: ProxySettings, host: Arc<dyn ProxyHost>) -> Arc<Proxy> {
-        let upstream = Arc::new(Upstream::new(host, settings.dialling, &settings.endpoints));
+    /// Creates a proxy, and starts its background tasks on the current runtime. The events of watches that clients share
+    /// take `shared_memory`.
+    pub fn spawn(
+        settings: ProxySettings,
+        dialer: Arc<dyn Dialer>,
+        shared_memory: Arc<dyn MemoryShare>,
+    ) -> Arc<Proxy> {
+        let upstream = Arc::new(Upstream::new(dialer, settings.dialling, &settings.endpoints));
         let namespace = Namespace(settings.namespace.clone());
         if let Some(every) = settings.sync_every {
             tokio::spawn(members::sync(upstream.clone(), every));
@@ -86,7 +92,7 @@ impl Proxy {
         if let Some(registration) = settings.registration.clone() {
             tokio::spawn(registration.keep(upstream.clone(), namespace.clone()));
         }
-        let feeds = Arc::new(SharedWatches::new(upstream.clone()));
+        let feeds = Arc::new(SharedWatches::new(upstream.clone(), shared_memory));
         Arc::new(Proxy { settings, namespace, upstream, feeds, newest_read: AtomicI64::new(0) })
     }
 

@@ -79,8 +79,7 @@ pub(crate) struct SharedWatches {
 }
 
 impl SharedWatches {
-    pub(crate) fn new(upstream: Arc<Upstream>) -> SharedWatches {
-        let memory = upstream.host.shared_memory();
+    pub(crate) fn new(upstream: Arc<Upstream>, memory: Arc<dyn MemoryShare>) -> SharedWatches {
         SharedWatches { upstream, memory, all: Mutex::default(), events_saved: AtomicUsize::new(0) }
     }
 

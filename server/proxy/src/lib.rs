@@ -3,12 +3,11 @@
 //!
 //! Owns      what happens to a call or a connection between a client and a member.
 //! Holds     the proxy has no permissions of its own: each call of a client is passed on with that client's token.
-//! Never     reads a flag or a certificate, or binds a socket. Its [`ProxyHost`] does.
+//! Never     reads a flag or a certificate, or binds a socket. The program around it does.
 
 mod calls;
 mod codec;
 mod feeds;
-mod host;
 mod members;
 mod memory;
 mod namespace;
@@ -20,7 +19,6 @@ mod watch;
 mod watcher;
 
 pub use calls::{Proxy, ProxySettings};
-pub use host::{Io, MemberConnection, ProxyHost};
 pub use members::ProxyRegistration;
 pub use memory::{MemoryGuard, MemoryShare, STREAM_WINDOW_BYTES};
 pub use upstream::DialSettings;

@@ -10,7 +10,7 @@ use crate::{
     upstream::{UPSTREAM_TIMEOUT, Upstream},
 };
 use bytes::Bytes;
-use cairn_client::race;
+use cairn_client::{Endpoint, race};
 use cairn_common::syntax::MetricsText;
 use cairn_proto::{errors, etcdserverpb as pb};
 use http::{HeaderValue, Request, Response, StatusCode, header};
@@ -72,10 +72,11 @@ async fn metrics_in_time(upstream: &Upstream, url: &str) -> Result<Response<Body
 }
 
 async fn fetch_metrics(upstream: &Upstream, url: &str) -> Result<Response<Body>, BoxError> {
-    let (stream, authority) = upstream.host.connect(url, None, "http/1.1").await?;
+    let endpoint = Endpoint::new(url);
+    let stream = upstream.dialer.dial(&endpoint, None, "http/1.1").await?;
     let (mut send, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     tokio::spawn(connection);
-    let request = Request::get("/metrics").header(header::HOST, authority).body(Body::empty())?;
+    let request = Request::get("/metrics").header(header::HOST, endpoint.authority()).body(Body::empty())?;
     Ok(send.send_request(request).await?.map(Body::new))
 }
 

@@ -5,7 +5,8 @@
 //! Holds     a client is only turned away after every member was tried, also members that failed before.
 //! Never     looks at the bytes, so TLS goes from the client to the member.
 
-use crate::{host::ProxyHost, upstream::UPSTREAM_TIMEOUT};
+use crate::upstream::UPSTREAM_TIMEOUT;
+use cairn_client::{Dialer, Endpoint};
 use parking_lot::Mutex;
 use std::{
     io,
@@ -26,7 +27,7 @@ pub struct GatewayTarget {
 }
 
 pub struct TcpGateway {
-    host: Arc<dyn ProxyHost>,
+    dialer: Arc<dyn Dialer>,
     targets: Vec<GatewayTarget>,
     retry_delay: Duration,
     states: Mutex<Vec<TargetState>>,
@@ -41,13 +42,9 @@ struct TargetState {
 
 impl TcpGateway {
     /// Creates a gateway. A target that fails is the last choice for `retry_delay`.
-    pub fn with_host(
-        targets: Vec<GatewayTarget>,
-        retry_delay: Duration,
-        host: Arc<dyn ProxyHost>,
-    ) -> TcpGateway {
+    pub fn new(targets: Vec<GatewayTarget>, retry_delay: Duration, dialer: Arc<dyn Dialer>) -> TcpGateway {
         TcpGateway {
-            host,
+            dialer,
             states: Mutex::new(vec![TargetState::default(); targets.len()]),
             targets,
             retry_delay,
@@ -57,13 +54,15 @@ impl TcpGateway {
     pub async fn serve(&self, mut client: TcpStream) {
         for index in self.order() {
             let url = &self.targets[index].url;
-            let member = timeout(UPSTREAM_TIMEOUT, self.host.connect(url, None, "")).await;
+            let endpoint = Endpoint::new(url);
+            // No target asks for TLS, so no handshake names a protocol.
+            let member = timeout(UPSTREAM_TIMEOUT, self.dialer.dial(&endpoint, None, "")).await;
             let member = member.unwrap_or_else(|_| Err(io::Error::other("no answer in time")));
             let failed = member.is_err().then(Instant::now);
             let had_failed = std::mem::replace(&mut self.states.lock()[index].failed, failed).is_some();
             match member {
                 // After an error both connections close. TCP cannot pass on the reason.
-                Ok((mut member, _)) => {
+                Ok(mut member) => {
                     if let Err(error) = copy_bidirectional(&mut client, &mut member).await {
                         debug!(address = url, %error, "a connection ended early");
                     }

@@ -9,7 +9,6 @@
 
 use crate::{
     codec::{GRPC, decode, encode, head},
-    host::ProxyHost,
     memory::{MemoryShare, STREAM_WINDOW_BYTES, UnlimitedMemory},
     responses::ResponseReader,
 };
@@ -24,7 +23,7 @@ use http::{HeaderValue, Method, Request, Uri, Version, header};
 use http_body::Frame;
 use http_body_util::StreamBody;
 use prost::Message;
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 use tonic::{Status, body::Body, metadata::MetadataMap};
 use tower::ServiceExt as _;
 
@@ -45,14 +44,14 @@ pub struct DialSettings {
 }
 
 pub(crate) struct Upstream {
-    pub host: Arc<dyn ProxyHost>,
+    pub dialer: Arc<dyn Dialer>,
     channel: Channel,
     backlog_channel: Channel,
     response_bytes_max: usize,
 }
 
 impl Upstream {
-    pub(crate) fn new(host: Arc<dyn ProxyHost>, dialling: DialSettings, urls: &[String]) -> Upstream {
+    pub(crate) fn new(dialer: Arc<dyn Dialer>, dialling: DialSettings, urls: &[String]) -> Upstream {
         let mut options = ConnectionOptions::default();
         options.dial_timeout = UPSTREAM_TIMEOUT;
         options.handshake_timeout = UPSTREAM_TIMEOUT;
@@ -62,10 +61,11 @@ impl Upstream {
         options.stream_window_bytes = STREAM_WINDOW_BYTES as u32;
         options.prefetch_bytes = PREFETCH_BYTES;
         options.connection_window_bytes = CONNECTION_WINDOW_BYTES;
-        let open = || Channel::new(endpoints(urls), Arc::new(HostDialer(host.clone())), options);
+        options.reporter = log_failure;
+        let open = || Channel::new(endpoints(urls), dialer.clone(), options);
         let channel = open();
         let backlog_channel = open();
-        Upstream { host, channel, backlog_channel, response_bytes_max: dialling.response_bytes_max }
+        Upstream { dialer, channel, backlog_channel, response_bytes_max: dialling.response_bytes_max }
     }
 
     pub(crate) fn urls(&self) -> Vec<String> {
@@ -139,23 +139,8 @@ fn endpoints(urls: &[String]) -> Vec<Endpoint> {
     urls.iter().map(|url| Endpoint::new(url)).collect()
 }
 
-struct HostDialer(Arc<dyn ProxyHost>);
-
-impl Dialer for HostDialer {
-    fn dial<'a>(
-        &'a self,
-        endpoint: &'a Endpoint,
-        address: Option<SocketAddr>,
-    ) -> BoxFuture<'a, io::Result<Box<dyn cairn_client::Io>>> {
-        Box::pin(async move {
-            let (stream, _) = self.0.connect(endpoint.name(), address, "h2").await?;
-            Ok(Box::new(stream) as _)
-        })
-    }
-
-    fn report(&self, endpoint: &Endpoint, event: EndpointEvent<'_>) {
-        if let EndpointEvent::Failed(cause) = event {
-            tracing::warn!(endpoint = endpoint.name(), error = cause.to_string(), "cannot reach an endpoint");
-        }
+fn log_failure(endpoint: &Endpoint, event: EndpointEvent<'_>) {
+    if let EndpointEvent::Failed(cause) = event {
+        tracing::warn!(endpoint = endpoint.name(), error = cause.to_string(), "cannot reach an endpoint");
     }
 }

@@ -112,8 +112,9 @@ impl Dialer for ClientDialer {
         &'a self,
         endpoint: &'a Endpoint,
         address: Option<SocketAddr>,
+        protocol: &'a str,
     ) -> BoxFuture<'a, io::Result<Box<dyn Io>>> {
-        self.current().dial(endpoint, address)
+        self.current().dial(endpoint, address, protocol)
     }
 }
 

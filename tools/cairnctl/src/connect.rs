@@ -17,7 +17,9 @@ use crate::{
     print,
     program::stands_in,
 };
-use cairn_client::{Channel, ConnectionOptions, Credentials, EndpointEvent, TlsDialer, TransportError, race};
+use cairn_client::{
+    Channel, ConnectionOptions, Credentials, Dialer as _, EndpointEvent, TlsDialer, TransportError, race,
+};
 use cairn_proto::{errors, etcdserverpb::AuthenticateRequest};
 use client::CallLimits;
 use http_body_util::{BodyExt as _, Full, Limited};
@@ -166,7 +168,8 @@ impl Connector {
         endpoint: &Endpoint,
         mut request: Request<Full<Bytes>>,
     ) -> Result<Response<Incoming>, BoxError> {
-        let socket = timeout(self.options.dial_timeout, self.dialer.dial_http1(endpoint)).await??;
+        let socket =
+            timeout(self.options.dial_timeout, self.dialer.dial(endpoint, None, "http/1.1")).await??;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(socket)).await?;
         tokio::spawn(connection);
         request.headers_mut().insert(HOST, HeaderValue::try_from(endpoint.authority().to_string())?);
@@ -250,6 +253,9 @@ fn options(values: &FlagValues) -> ConnectionOptions {
     options.handshake_timeout = options.dial_timeout.max(values.duration("command-timeout"));
     options.keep_alive_interval = unless_zero("keepalive-time").map(|time| time.max(PING_INTERVAL_MIN));
     options.keep_alive_timeout = unless_zero("keepalive-timeout").unwrap_or(options.keep_alive_timeout);
+    if values.switch("debug") {
+        options.reporter = print_event;
+    }
     options
 }
 
@@ -297,7 +303,6 @@ fn dialer_from_flags(values: &FlagValues, endpoints: &[Endpoint]) -> Outcome<Tls
         tls_by_default,
         server_name,
         step_timeout: step_timeout(values),
-        reporter: values.switch("debug").then_some(print_event),
     })
 }
 

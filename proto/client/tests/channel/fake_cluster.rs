@@ -149,7 +149,12 @@ impl FakeCluster {
 }
 
 impl Dialer for FakeCluster {
-    fn dial<'a>(&'a self, to: &'a Endpoint, _: Option<SocketAddr>) -> BoxFuture<'a, io::Result<Box<dyn Io>>> {
+    fn dial<'a>(
+        &'a self,
+        to: &'a Endpoint,
+        _: Option<SocketAddr>,
+        _: &'a str,
+    ) -> BoxFuture<'a, io::Result<Box<dyn Io>>> {
         let member = match &to.name()["unix:".len()..] {
             "balancer" => {
                 self.0.iter().min_by_key(|member| *lock(&member.connections)).expect("a member").clone()

@@ -417,7 +417,12 @@ async fn a_late_pong_does_not_end_the_pings() {
 struct OneSocket(Mutex<Option<DuplexStream>>);
 
 impl Dialer for OneSocket {
-    fn dial<'a>(&'a self, _: &'a Endpoint, _: Option<SocketAddr>) -> BoxFuture<'a, io::Result<Box<dyn Io>>> {
+    fn dial<'a>(
+        &'a self,
+        _: &'a Endpoint,
+        _: Option<SocketAddr>,
+        _: &'a str,
+    ) -> BoxFuture<'a, io::Result<Box<dyn Io>>> {
         let socket = lock(&self.0).take().ok_or(io::ErrorKind::ConnectionRefused);
         Box::pin(async move { Ok(Box::new(socket?) as Box<dyn Io>) })
     }

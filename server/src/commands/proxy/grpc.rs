@@ -7,11 +7,12 @@
 //! Never     starts without the protection that a flag asks for.
 
 use super::{
-    DaemonHost, ProxyStartError, accept, bind, endpoints,
+    ProxyStartError, accept, bind, endpoints,
     flags::{GrpcProxyFlags, ListenerFlags, UpstreamFlags},
     metered, refused,
 };
 use crate::{config, telemetry::metrics::render_clients};
+use cairn_client::{Dialer, Endpoint, Io};
 use cairn_host::{
     log::json,
     memory::{self, Account, MemoryBudget},
@@ -39,7 +40,7 @@ use cairn_http2::{KeepAlive, PREFACE, PingPolicy, RequestHead};
 use cairn_member::peer::transport::dialer::{ConnectError, PeerDialer};
 use cairn_proto::policy::Rpc;
 use cairn_proxy::{DialSettings, Proxy, ProxyRegistration, ProxySettings};
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, future::BoxFuture};
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use std::future::pending;
@@ -75,9 +76,11 @@ pub(super) async fn start(flags: &GrpcProxyFlags) -> Result<(), ProxyStartError>
     {
         return Err(refused(endpoints::explain(ConnectError::Untrusted(url.clone()))));
     }
-    let host = Arc::new(DaemonHost { dialer: PeerDialer::new(dial), budget: budget.clone() });
+    let dialer = Arc::new(NamelessDialer(PeerDialer::new(dial)));
+    // Shared watches count as one more client, so that no client pays for another that is slow.
+    let shared_memory = metered::ClientMemory::new(Account::new(&budget, "shared watches"), None);
     let port = ProxyListener {
-        proxy: Proxy::spawn(settings(flags, address, urls.clone()), host),
+        proxy: Proxy::spawn(settings(flags, address, urls.clone()), dialer, shared_memory),
         tls,
         serves_calls: true,
         http2: http2_acceptor(&flags.clients),
@@ -171,8 +174,29 @@ fn upstream_tls(flags: &UpstreamFlags) -> Result<Option<Arc<DialTls>>, ProxyStar
     Ok(Some(dial))
 }
 
-/// Refuses a certificate that names a user. Its file may change, so each new connection asks again.
-pub(crate) fn check_nameless(dial: &DialTls) -> io::Result<()> {
+/// Dials only while the certificate names no user. Its file may change, so each new connection checks it again.
+struct NamelessDialer(PeerDialer);
+
+impl Dialer for NamelessDialer {
+    fn dial<'a>(
+        &'a self,
+        endpoint: &'a Endpoint,
+        address: Option<SocketAddr>,
+        protocol: &'a str,
+    ) -> BoxFuture<'a, io::Result<Box<dyn Io>>> {
+        Box::pin(async move {
+            if let Some(dial) = &self.0.tls {
+                tokio::task::block_in_place(|| check_nameless(dial))?;
+            }
+            let connection = self.0.connect_at(endpoint.name(), address, protocol).await;
+            let connection = connection.map_err(|error| io::Error::other(endpoints::explain(error)))?;
+            Ok(Box::new(connection.stream) as _)
+        })
+    }
+}
+
+/// Refuses a certificate that names a user.
+fn check_nameless(dial: &DialTls) -> io::Result<()> {
     match (DialTlsSettings::own(&dial.current()), &dial.settings().shown) {
         (Some(own), Some((file, _))) if !own.common_name.is_empty() => Err(io::Error::other(format!(
             "cert has non empty Common Name ({}): {}: every client of the proxy would act as that user",

@@ -14,16 +14,14 @@ use crate::{api::listen, daemon::failure::report_failure, telemetry::metrics};
 use cairn_host::{
     dns::resolve,
     log::{Log, LogLevel, json},
-    memory::{Account, MemoryBudget, default_budget_bytes},
     process::{
         exit::{DaemonExit, ExitStatus},
         rlimits, signals, systemd,
     },
 };
 use cairn_member::peer::transport::dialer::PeerDialer;
-use cairn_proxy::{MemberConnection, MemoryShare, ProxyHost, tcp::TcpGateway};
+use cairn_proxy::tcp::TcpGateway;
 use flags::ProxyCommand;
-use futures_util::future::BoxFuture;
 use std::{io, net::SocketAddr, sync::Arc};
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -90,10 +88,7 @@ async fn start_gateway(flags: &flags::GatewayFlags) -> Result<(), ProxyStartErro
     let urls: Vec<String> = targets.iter().map(|target| target.url.clone()).collect();
     // The client makes the handshake, so the gateway itself dials without TLS.
     targets.iter_mut().for_each(|target| target.url = endpoints::without_tls(&target.url));
-    // The gateway only copies bytes, so it never asks the budget.
-    let budget = MemoryBudget::new(default_budget_bytes());
-    let host = Arc::new(DaemonHost { dialer: PeerDialer::default(), budget });
-    let gateway = Arc::new(TcpGateway::with_host(targets, flags.retry_delay, host));
+    let gateway = Arc::new(TcpGateway::new(targets, flags.retry_delay, Arc::new(PeerDialer::default())));
     tokio::spawn(accept(listener, move |client, _| {
         let gateway = gateway.clone();
         async move { gateway.serve(client).await }
@@ -136,34 +131,5 @@ where
                 tokio::time::sleep(listen::ACCEPT_RETRY).await;
             }
         }
-    }
-}
-
-/// The daemon's connections and memory, for a proxy.
-struct DaemonHost {
-    dialer: PeerDialer,
-    budget: Arc<MemoryBudget>,
-}
-
-impl ProxyHost for DaemonHost {
-    fn connect<'a>(
-        &'a self,
-        url: &'a str,
-        address: Option<SocketAddr>,
-        protocol: &'a str,
-    ) -> BoxFuture<'a, io::Result<MemberConnection>> {
-        Box::pin(async move {
-            if let Some(dial) = &self.dialer.tls {
-                tokio::task::block_in_place(|| grpc::check_nameless(dial))?;
-            }
-            let connection = self.dialer.connect_at(url, address, protocol).await;
-            let connection = connection.map_err(|error| io::Error::other(endpoints::explain(error)))?;
-            Ok((Box::new(connection.stream) as _, connection.authority))
-        })
-    }
-
-    /// Shared watches count as one more client, so that no client pays for another that is slow.
-    fn shared_memory(&self) -> Arc<dyn MemoryShare> {
-        metered::ClientMemory::new(Account::new(&self.budget, "shared watches"), None)
     }
 }

@@ -11,14 +11,11 @@ use crate::config::DaemonOptions;
 use crate::config::discovery::{DiscoveryService, Password};
 use backon::{ExponentialBuilder, Retryable as _};
 use bytes::Bytes;
-use cairn_client::{
-    Channel, ConnectionOptions, Credentials, Dialer, Endpoint, EndpointEvent, Io, ResumingWatcher,
-};
+use cairn_client::{Channel, ConnectionOptions, Credentials, Endpoint, EndpointEvent, ResumingWatcher};
 use cairn_host::security::tls::{DialTls, load::TlsError};
 use cairn_member::{MemberId, peer::transport::dialer::PeerDialer};
 use cairn_proto::etcdserverpb::{self as pb, kv_client::KvClient};
-use futures_util::future::BoxFuture;
-use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tonic::Status;
 use tracing::{info, warn};
 
@@ -96,7 +93,7 @@ pub(crate) async fn register(
     service: &DiscoveryService,
 ) -> Result<String, ServiceError> {
     let tls = service.tls.clone().map(DialTls::new).transpose()?.map(Arc::new);
-    let registry = RegistryClient::new(service, RegistryDialer(PeerDialer::new(tls)));
+    let registry = RegistryClient::new(service, PeerDialer::new(tls));
     let own = MemberId::at_bootstrap(&options.advertise_peer, &service.token);
     let keys = RegistryKeys::new(&service.token, own);
     let value: Vec<String> =
@@ -160,22 +157,9 @@ fn members(entries: &[RegistryEntry], size: usize) -> Result<String, ServiceErro
     Ok(listed.join(","))
 }
 
-/// Logs each endpoint that fails.
-struct RegistryDialer(PeerDialer);
-
-impl Dialer for RegistryDialer {
-    fn dial<'a>(
-        &'a self,
-        endpoint: &'a Endpoint,
-        address: Option<SocketAddr>,
-    ) -> BoxFuture<'a, io::Result<Box<dyn Io>>> {
-        self.0.dial(endpoint, address)
-    }
-
-    fn report(&self, endpoint: &Endpoint, event: EndpointEvent<'_>) {
-        if let EndpointEvent::Failed(cause) = event {
-            warn!(%endpoint, error = %cause, "failed to talk to the discovery service");
-        }
+fn log_failure(endpoint: &Endpoint, event: EndpointEvent<'_>) {
+    if let EndpointEvent::Failed(cause) = event {
+        warn!(%endpoint, error = %cause, "failed to talk to the discovery service");
     }
 }
 
@@ -186,12 +170,13 @@ struct RegistryClient {
 }
 
 impl RegistryClient {
-    fn new(service: &DiscoveryService, dialer: RegistryDialer) -> RegistryClient {
+    fn new(service: &DiscoveryService, dialer: PeerDialer) -> RegistryClient {
         let mut connection_options = ConnectionOptions::default();
         connection_options.dial_timeout = service.dial_timeout;
         connection_options.handshake_timeout = service.dial_timeout;
         connection_options.keep_alive_interval = Some(service.keepalive_time).filter(|time| !time.is_zero());
         connection_options.keep_alive_timeout = service.keepalive_timeout;
+        connection_options.reporter = log_failure;
         let credentials = service
             .user
             .clone()

@@ -52,9 +52,10 @@ impl Dialer for PeerDialer {
         &'a self,
         endpoint: &'a Endpoint,
         address: Option<SocketAddr>,
+        protocol: &'a str,
     ) -> BoxFuture<'a, io::Result<Box<dyn Io>>> {
         Box::pin(async move {
-            let connection = self.connect_at(endpoint.name(), address, "h2").await;
+            let connection = self.connect_at(endpoint.name(), address, protocol).await;
             Ok(Box::new(connection.map_err(io::Error::other)?.stream) as _)
         })
     }
