@@ -12,10 +12,10 @@ use crate::{
 use bytes::Bytes;
 use cairn_client::{Endpoint, race};
 use cairn_common::syntax::MetricsText;
+use cairn_host::net::one_shot::send_once;
 use cairn_proto::{errors, etcdserverpb as pb};
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::Full;
-use hyper_util::rt::TokioIo;
 use serde_json::json;
 use tokio::time::timeout;
 use tonic::body::Body;
@@ -74,10 +74,8 @@ async fn metrics_in_time(upstream: &Upstream, url: &str) -> Result<Response<Body
 async fn fetch_metrics(upstream: &Upstream, url: &str) -> Result<Response<Body>, BoxError> {
     let endpoint = Endpoint::new(url);
     let stream = upstream.dialer.dial(&endpoint, None, "http/1.1").await?;
-    let (mut send, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    tokio::spawn(connection);
-    let request = Request::get("/metrics").header(header::HOST, endpoint.authority()).body(Body::empty())?;
-    Ok(send.send_request(request).await?.map(Body::new))
+    let request = Request::get("/metrics").body(Full::default())?;
+    Ok(send_once(stream, endpoint.authority(), request).await?.map(Body::new))
 }
 
 fn text(status: StatusCode, text: String) -> Response<Body> {

@@ -20,15 +20,14 @@ use crate::{
 use cairn_client::{
     Channel, ConnectionOptions, Credentials, Dialer as _, EndpointEvent, TlsDialer, TransportError, race,
 };
+use cairn_host::net::one_shot::send_once;
 use cairn_proto::{errors, etcdserverpb::AuthenticateRequest};
 use client::CallLimits;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::{
     Request, Response,
     body::{Bytes, Incoming},
-    header::{HOST, HeaderValue},
 };
-use hyper_util::rt::TokioIo;
 use std::{sync::Arc, time::Duration};
 use tls::TlsCredentials;
 use tokio::time::timeout;
@@ -166,14 +165,11 @@ impl Connector {
     pub(crate) async fn send_http(
         &self,
         endpoint: &Endpoint,
-        mut request: Request<Full<Bytes>>,
+        request: Request<Full<Bytes>>,
     ) -> Result<Response<Incoming>, BoxError> {
         let socket =
             timeout(self.options.dial_timeout, self.dialer.dial(endpoint, None, "http/1.1")).await??;
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(socket)).await?;
-        tokio::spawn(connection);
-        request.headers_mut().insert(HOST, HeaderValue::try_from(endpoint.authority().to_string())?);
-        Ok(timeout(self.limits.timeout, sender.send_request(request)).await??)
+        Ok(timeout(self.limits.timeout, send_once(socket, endpoint.authority(), request)).await??)
     }
 
     /// Returns a token for requests over HTTP, unless the certificate names the user or authentication is off.

@@ -3,6 +3,7 @@
 
 pub mod dormant;
 pub mod inline;
+pub mod one_shot;
 pub mod stream;
 pub mod transport;
 pub mod urls;

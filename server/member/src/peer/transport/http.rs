@@ -8,11 +8,10 @@
 use super::dialer::{ConnectError, DialRoute, PeerDialer, PeerSocket};
 use super::headers::TO;
 use bytes::Bytes;
-use cairn_host::net::transport::body::ResponseBody;
+use cairn_host::net::{one_shot::send_once, transport::body::ResponseBody};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
 use std::{io, time::Duration};
 
 /// The largest answer that is read. A lease can have many keys.
@@ -75,21 +74,13 @@ pub async fn request_peer(
 async fn send(
     dialer: &PeerDialer,
     url: &str,
-    mut request: Request<Full<Bytes>>,
+    request: Request<Full<Bytes>>,
 ) -> Result<PeerResponse, ConnectError> {
     // An old address may belong to another member by now, which refuses only a request that names its receiver.
     let route = if request.headers().contains_key(TO) { DialRoute::LastGood } else { DialRoute::Lookup };
     let socket = dialer.open(url, route.or_callback(dialer, url), "http/1.1").await?;
     let PeerSocket { stream, authority, tls_failure } = socket;
-    let host = HeaderValue::try_from(authority).map_err(io::Error::other)?;
-    request.headers_mut().insert(header::HOST, host);
-    let exchange = async {
-        let (mut send, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-        let driver = tokio::spawn(connection);
-        let response = PeerResponse::read(send.send_request(request).await?).await;
-        driver.abort();
-        response
-    };
+    let exchange = async { PeerResponse::read(send_once(stream, &authority, request).await?).await };
     exchange.await.map_err(|error| tls_failure.explain(error))
 }
 
