@@ -154,9 +154,12 @@ pub fn url_flags(client: &str, peer: &str, listen_peer: &str) -> [String; 4] {
 /// Returns a free port that no other test of this process gets. It lies below the range for outgoing connections, so
 /// a killed server finds its own ports free again.
 pub fn free_port() -> u16 {
-    // `cargo xtask test` runs two programs at a time, and marks one. Neither knows which ports the other has taken.
-    let is_second = std::env::var_os("CAIRN_SECOND_LANE").is_some();
-    let ports = if is_second { 21_000..32_000 } else { 10_000..21_000 };
+    // `cargo xtask test` runs three programs at a time, and numbers them. None knows which ports the others have taken.
+    let ports = match std::env::var("CAIRN_QUEUE").as_deref() {
+        Ok("1") => 18_000..25_000,
+        Ok("2") => 25_000..32_000,
+        _ => 10_000..18_000,
+    };
     // Members of one cluster get their ports before any of them runs, so remember the taken ones.
     static TAKEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
     let is_new = |port: &u16| TAKEN.lock().insert(*port);

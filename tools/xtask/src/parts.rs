@@ -67,20 +67,22 @@ const PARTS: &[Part] = &[
 
 /// The parts of `cargo xtask test quick`.
 const QUICK: [&str; 4] = ["licence", "fmt", "cargo", "lint"];
-/// The suites of the part `process` that compute for under a third of their time. They run beside the others.
-const SECOND_LANE: [&str; 12] = [
-    "backups",
-    "distant",
-    "drills",
-    "insight",
-    "moving",
-    "partitions",
-    "roles",
-    "scripts",
-    "streams",
-    "survival",
-    "tour",
-    "watches",
+/// The part `process` runs three queues of suites at once. These are the second and the third, whose suites wait for
+/// much of their time. The first has all others. The three take about equally long.
+const WAITING_QUEUES: [&[&str]; 2] = [
+    &["backups", "drills", "insight", "moving", "tour"],
+    &[
+        "callbacks",
+        "distant",
+        "narrow_links",
+        "partitions",
+        "roles",
+        "scripts",
+        "shipped",
+        "streams",
+        "survival",
+        "watches",
+    ],
 ];
 /// A suite that takes longer hangs. Ending it shows its name and its running tests, and lets the others run.
 const SUITE_TIME_MAX: Duration = Duration::from_mins(25);
@@ -317,18 +319,20 @@ impl TestRun<'_> {
                 part.name, self.filter
             )));
         }
-        let run_all = |suites: Vec<&Suite>| -> Outcome<CheckResult> {
+        let run_queue = |queue: usize| -> Outcome<CheckResult> {
             let mut sum = CheckResult::default();
-            for suite in suites {
+            for suite in suites.iter().filter(|suite| queue_of(suite) == queue) {
                 sum += self.suite(part, suite, daemons)?;
             }
             Ok(sum)
         };
-        let (second_lane, first_lane) = suites.into_iter().partition(|suite| is_in_second_lane(suite));
         std::thread::scope(|scope| {
-            let second = scope.spawn(|| run_all(second_lane));
-            let mut sum = run_all(first_lane)?;
-            sum += second.join().expect("a part does not panic")?;
+            let spawn = |queue| scope.spawn(move || run_queue(queue));
+            let waiting = Vec::from_iter((1..=WAITING_QUEUES.len()).map(spawn));
+            let mut sum = run_queue(0)?;
+            for queue in waiting {
+                sum += queue.join().expect("a part does not panic")?;
+            }
             Ok(sum)
         })
     }
@@ -363,11 +367,9 @@ impl TestRun<'_> {
             if part.lane == Lane::Background { BACKGROUND_SUITE_TIME_MAX } else { SUITE_TIME_MAX };
         let mut command = self.seed.apply(suite.command(&self.root, tests, time_limit));
         command.envs(self.built()?.tools.clone()).envs(daemons.clone()).env("PATH", setup::search_path());
-        if is_in_second_lane(suite) {
-            // The tests then take their ports from another range.
-            command.env("CAIRN_SECOND_LANE", "1");
-        }
-        let prints_at_once = part.lane != Lane::Background && !is_in_second_lane(suite);
+        // Each queue takes its ports from a range of its own.
+        command.env("CAIRN_QUEUE", queue_of(suite).to_string());
+        let prints_at_once = part.lane != Lane::Background && queue_of(suite) == 0;
         let run = if prints_at_once { runner::timed_tests } else { runner::tests_in_background };
         let (mut result, timing) = run(&self.root, command)?;
         self.timings.record(&name, timing);
@@ -391,6 +393,7 @@ fn lower_priority(niceness: i32) -> Outcome<()> {
         .map_err(|e| TaskError::failed("setpriority", e))
 }
 
-fn is_in_second_lane(suite: &Suite) -> bool {
-    part_of(suite) == "process" && SECOND_LANE.contains(&suite.name.as_str())
+fn queue_of(suite: &Suite) -> usize {
+    let has_suite = |names: &&[&str]| part_of(suite) == "process" && names.contains(&suite.name.as_str());
+    WAITING_QUEUES.iter().position(has_suite).map_or(0, |index| index + 1)
 }
