@@ -8,13 +8,12 @@ Never     runs on an Arm processor, whose order of memory accesses is weaker tha
 
 import json
 import random
-import shlex
 import sys
 from pathlib import Path
 
-from pages import type_page
 from pods import Image
-from support import ROOT, get, member, sh, start, stop, until
+from support import get, member, sh, start, stop, until
+from typist import Console
 from writers import Writer
 
 CAIRN, CAIRNCTL, *RELEASED = sys.argv[2:]
@@ -38,11 +37,11 @@ def install() -> None:
 
 def tutorial() -> None:
     process = member("cairn", "tutorial")
-    sh("etcdctl put greeting hello; mkdir -p root/srv; mount --bind root/srv /srv")
-    count = type_page(lambda line: f"bash -c {shlex.quote(line)}", (ROOT / "docs/tutorial.md").read_text(), ":")
-    assert count >= TUTORIAL_COMMANDS_MIN, count
+    sh("etcdctl put greeting hello")
+    console = Console("bash", Path())
+    console.type_page("docs/tutorial.md", TUTORIAL_COMMANDS_MIN)
+    console.close()
     stop(process)
-    print(f"{count} commands of the tutorial printed what the page says")
 
 
 def kill_test() -> None:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds the `sh` blocks of the manual. As a program, it checks that each is typed by a test or listed as untested.
+"""Finds the commands of the manual. As a program, it checks that each `sh` block is typed or listed as untested.
 
 Owns      the name of a section, which is its page and anchor, and the rule for which `text` block is an output.
 Never     runs a command: typist.py does.
@@ -17,13 +17,16 @@ ELEMENT = re.compile(
     r"^#+ (?P<heading>[^\n]+)$|^(?P<step>\d+\.) |^ *```(?P<language>\w*)\n(?P<text>.*?)^ *```$",
     re.MULTILINE | re.DOTALL,
 )
+PROMPT = re.compile(r"^\$ ", re.MULTILINE)
 
 
 @dataclass
 class Block:
     commands: str
-    # The first `text` block after the commands, in the same step.
+    # For an `sh` block, this is the first `text` block after it in the same step.
     output: str | None = None
+    # What the reader types at the prompts of a command in a `console` block.
+    answers: str = ""
 
     def lines(self) -> list["Block"]:
         """Returns a block for each line, for a reader who changes the machine or copies a value between two."""
@@ -46,9 +49,35 @@ def sections_of(page: Path) -> dict[str, list[Block]]:
     return sections
 
 
+def all_pages() -> list[Path]:
+    return [ROOT / "README.md", *sorted(ROOT.glob("docs/**/*.md"))]
+
+
 def all_sections() -> dict[str, list[Block]]:
-    pages = [ROOT / "README.md", *sorted(ROOT.glob("docs/**/*.md"))]
-    return {name: blocks for page in pages for name, blocks in sections_of(page).items()}
+    return {name: blocks for page in all_pages() for name, blocks in sections_of(page).items()}
+
+
+def console_commands(page: Path) -> list[Block]:
+    """Returns one block for each command in the `console` blocks of a page."""
+    elements = [element for element in ELEMENT.finditer(page.read_text()) if element["language"] == "console"]
+    sessions = [textwrap.dedent(element["text"]) for element in elements]
+    return [console_command(text) for session in sessions for text in PROMPT.split(session)[1:]]
+
+
+def console_command(text: str) -> Block:
+    command = output = answers = ""
+    is_prompted = False
+    for line in text.splitlines():
+        if not command or command.endswith("\\\n"):
+            command += f"{line}\n"
+        elif is_prompted:
+            answers += f"{line}\n"
+            # The reader ends an answer with an empty line.
+            is_prompted = bool(line)
+        else:
+            output += f"{line}\n"
+            is_prompted = "--interactive" in command and line.endswith(":")
+    return Block(command, output, answers)
 
 
 def check() -> list[str]:

@@ -13,9 +13,9 @@ import sys
 import urllib.request
 from pathlib import Path
 
-from pages import type_page
 from support import ROOT, says, sh, until
 from systems import KILLED, booted, drop_in
+from typist import Console
 
 DEBIAN, PACKAGE, VOLUME = sys.argv[1:]
 TUTORIAL_COMMANDS_MIN = 28
@@ -38,9 +38,10 @@ def tutorial() -> None:
     page = (ROOT / "docs/tutorial.md").read_text()
     path_line = next(line for line in page.splitlines() if "# with the Debian package" in line)
     sh(inside("cairnctl put greeting hello"))
-    count = type_page(inside, page, path_line)
-    assert count >= TUTORIAL_COMMANDS_MIN, count
-    print(f"{count} commands of the tutorial printed what the page says")
+    console = Console(inside("cd /srv; exec bash"), Path("root/srv"))
+    console.send(path_line)
+    console.type_page("docs/tutorial.md", TUTORIAL_COMMANDS_MIN)
+    console.close()
 
 
 def write_scattered() -> None:

@@ -1,10 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Takes the `sh` blocks of a section of the manual, fills in their placeholders, and runs them.
+"""Types the commands of the manual, and compares what they print with the page.
 
-Owns      the process and the terminal of a typed command.
+Owns      the process and the terminal of a typed command, and the ways in which an output may differ from its page.
 Holds     1. only a placeholder that the caller names is replaced;
-          2. every block of a section is taken.
-Never     decides where a command runs: reader.py and helm_release.py do.
+          2. every `sh` block of a section is taken;
+          3. a line `...` on a page stands for any lines, and `...` inside a line for any text;
+          4. an id on a page stands for any id. In `console` blocks it stands for the one that the server first prints
+             in its place, also in later commands.
+Never     decides where a command runs: guides.py, reader.py and helm_release.py do.
 """
 
 import contextlib
@@ -16,15 +19,34 @@ import signal
 import subprocess
 import threading
 from collections.abc import Iterator
+from pathlib import Path
 
-from blocks import Block, all_sections
-from pages import pattern
+from blocks import ROOT, Block, all_sections, console_commands
 from support import PATIENCE_S, until
 
 SECTIONS = all_sections()
 TERMINAL_CODES = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]|\r")
+# The id of a lease, a member or a cluster. etcdctl pads a short one with spaces.
+ID = re.compile(r" *\b([0-9a-f]{15,16})\b")
+# Bash prints this line beside any later command, once it notices that a job has ended.
+JOB_NOTICE = re.compile(r"^bash: line \d+: +\d+ (Killed|Terminated) .*\n", re.MULTILINE)
+# The time for one command of a `console` block, with all its repetitions.
+COMMAND_TIMEOUT_S = 60
+POLL_INTERVAL_S = 0.02
 
 Fill = dict[str, str]
+
+
+def pattern(output: str) -> str:
+    """Turns an output of a page into a regular expression with one group for each id."""
+
+    def line_pattern(line: str) -> str:
+        if line == "...":
+            return r"(?:.*\n)*"
+        between_ids = [re.escape(text).replace(r"\.\.\.", ".*") for text in ID.split(line)[::2]]
+        return " *([0-9a-f]+)".join(between_ids) + r"\n"
+
+    return "".join(map(line_pattern, output.splitlines()))
 
 
 class Section:
@@ -122,3 +144,86 @@ class Job:
         assert self.process.poll() is None, f"{self.transcript()}\nhas ended by itself"
         os.killpg(self.process.pid, signal.SIGINT)
         self.ends(None)
+
+
+class Console:
+    """One bash for `console` blocks, which keeps its variables and jobs from command to command."""
+
+    def __init__(self, line: str, directory: Path) -> None:
+        """`line` starts the shell. `directory` is its working directory, as this program sees it."""
+        self.shell = subprocess.Popen(shlex.split(line), stdin=subprocess.PIPE, text=True, bufsize=1)
+        self.directory = directory
+        self.runs = 0
+        # The output that was last compared with the page.
+        self.printed = ""
+        # The server's id for each id of the pages.
+        self.ids: dict[str, str] = {}
+
+    def send(self, line: str) -> None:
+        print(line, file=self.shell.stdin)
+
+    def close(self) -> None:
+        self.shell.communicate()
+
+    def type_page(self, page: str, commands_min: int) -> None:
+        blocks = console_commands(ROOT / page)
+        assert len(blocks) >= commands_min, f"{page} has shrunk to {len(blocks)} commands"
+        # A reader is slower than this program, and finds the members ready that the page has started.
+        may_repeat = any(block.commands.startswith("cairn --") for block in blocks)
+        for block in blocks:
+            self.type(block, may_repeat)
+        print(f"{len(blocks)} commands of {page} printed what the page says")
+
+    def type(self, block: Block, may_repeat: bool) -> None:
+        """Types a command, and waits until its output matches the page."""
+        is_job = block.commands.endswith("&\n")
+
+        def has_ended() -> bool:
+            if not (self.directory / f".done-{self.runs}").exists():
+                return False
+            if self.matches(block):
+                return True
+            assert is_job or may_repeat, self.difference(block)
+            if not is_job:
+                self.begin(block)
+            return False
+
+        self.printed = ""
+        self.begin(block)
+        try:
+            until(block.commands, has_ended, COMMAND_TIMEOUT_S, POLL_INTERVAL_S)
+        except TimeoutError as error:
+            raise AssertionError(f"{self.difference(block)}{error}") from None
+
+    def begin(self, block: Block) -> None:
+        """Each run has a file of its own, because a job keeps writing to the file with which it began."""
+        self.runs += 1
+        command = block.commands
+        for on_page, real in self.ids.items():
+            command = command.replace(on_page, real)
+        (self.directory / ".input").write_text(block.answers)
+        self.send(f"{{ {command}}} <.input >.output-{self.runs} 2>&1; : >.done-{self.runs}")
+
+    def difference(self, block: Block) -> str:
+        return f"$ {block.commands}printed:\n{self.printed}The page says:\n{block.output}"
+
+    def matches(self, block: Block) -> bool:
+        """Returns whether the output matches the page. If it does, remembers the ids in it."""
+        self.printed = JOB_NOTICE.sub("", (self.directory / f".output-{self.runs}").read_text(errors="replace"))
+        wanted, output = block.output or "", self.printed
+        if "member list" in block.commands:
+            wanted, output = sorted_by_name(wanted), sorted_by_name(output)
+        found = re.fullmatch(pattern(wanted), output)
+        if not found:
+            return False
+        ids = dict(self.ids)
+        for on_page, real in zip(ID.findall(wanted), found.groups(), strict=True):
+            if ids.setdefault(on_page, real) != real:
+                return False
+        self.ids = ids
+        return True
+
+
+def sorted_by_name(members: str) -> str:
+    """`member list` prints the members in the order of their ids, and the id of an added member is random."""
+    return "".join(sorted(members.splitlines(keepends=True), key=lambda line: line.split(", ")[2:3]))

@@ -47,11 +47,11 @@ fn has_packages(probe: &str, packages: &str) -> bool {
     found
 }
 
-fn runs() -> bool {
+pub(crate) fn runs() -> bool {
     allowed("ip link set lo up", "namespaces") && has_packages("test -x /usr/bin/python3", "python3")
 }
 
-fn check(program: &str, arguments: &[&Path]) {
+pub(crate) fn check(program: &str, arguments: &[&Path]) {
     output_of(program, arguments);
 }
 
