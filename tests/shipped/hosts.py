@@ -48,6 +48,8 @@ class Host:
         number = number or next(NUMBERS)
         self.name, self.address = f"m{number}", f"{NETWORK}.{number}"
         self.home = Path(self.name).absolute()
+        # This program sees the member's keys here, while the machine has power.
+        self.pki = self.home / "root/var/lib/cairn-pki"
         self.power = contextlib.ExitStack()
         self.inside: Callable[[str], str] | None = None
         self.network = f"{self.home}/net"
@@ -85,6 +87,17 @@ class Host:
         if self.inside:
             self.cut_power()
         sh(f"ip link delete {self.name}; umount {self.network}; rm -r {self.home}")
+
+    def is_running(self) -> bool:
+        """Returns whether the member runs, or systemd is about to start it."""
+        return bool(self.inside) and set(self.run("systemctl show --value -p MainPID,Job cairn").split()) != {"0"}
+
+    def kill_member(self) -> None:
+        self.run("systemctl kill --signal=KILL cairn || true; systemctl stop cairn")
+
+    def start_member(self) -> None:
+        """Does not wait for a quorum."""
+        self.run("systemctl reset-failed cairn || true; systemctl start --no-block cairn")
 
     def set_clock(self, offset_s: int) -> None:
         sh(f"cd srv/clocks; echo {offset_s:+} >new; mv new {self.name}")

@@ -27,6 +27,7 @@ class Machine:
         number = next(NUMBERS)
         self.name, self.address = f"m{number}", f"127.0.1.{number}"
         self.dir = Path(self.name).absolute()
+        self.pki = self.dir / "pki"
         self.flags = f"--dir={self.dir} --name={self.name} --address={self.address} {flags}"
         self.env = f"env HOME={self.dir}.home"
 

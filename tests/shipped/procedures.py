@@ -1,20 +1,24 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The procedures of docs/cluster.md, as an operator types them.
+"""The procedures of docs/cluster.md and docs/recovery.md, as a tired operator types them.
 
-Owns      one function for each. It makes its own preconditions, so any procedure can follow any other.
-Never     uses a file or a command that the manual does not name.
+Owns      one function for each, with its mistakes. It makes its own preconditions, so any can follow any other.
+Holds     a CA rotation may stay open across steps, so others run in the middle of it.
+Never     restores a source that ends before a revocation. The manual says to repeat such a revocation.
 """
 
+import itertools
 import json
 from collections.abc import Callable
 
 from hosts import OWN_ADDRESS, Host
-from living import Cluster
-from record import PREFIX, flags_of
+from living import MEMBERS, Cluster, Command, flags_of, note, run
 from support import get, says, sh, start, stop, until
+from witness import APP, PREFIX, accepts, served_cluster
 
 MEMBERS_MAX = 4
-ROOT = "--cacert=/var/lib/cairn-pki/ca.pem --cert=/var/lib/cairn-pki/root.pem --key=/var/lib/cairn-pki/root.key"
+ROTATIONS_MAX = 4
+CTL = "cairnctl --command-timeout=60s"
+FROM_OWN_STORE = "--from /var/lib/cairn"
 # A wrong clock may come on top of any finding.
 CLOCK = ("clock-off",)
 
@@ -26,18 +30,34 @@ def join(cluster: Cluster) -> None:
 
 
 def remove(cluster: Cluster) -> None:
+    """Removes a member that runs, has failed or has lost its data. Its own machine may take its place."""
     host = cluster.any()
     others = [other for other in cluster.hosts if other is not host]
     if cluster.backup and cluster.backup[0] is host:
         cluster.start_backup(others[0])
-    cluster.steal(host)
-    if cluster.rng.random() < 0.5:
+    cluster.witness.revoke(f"{host.pki}/root")
+    state = cluster.rng.choice(["running", "failed", "emptied"])
+    asked = cluster.any() if state == "running" else cluster.rng.choice(others)
+    cluster.set_hosts(others)
+    if state == "emptied":
+        cluster.empty(host)
+        # Neither command may bring the member back without its data.
+        run(host, "cairn init")
+        run(host, f"cairn join {host.address}")
+        meet(cluster, [host])
+        host.kill_member()
+    if state == "failed":
         host.cut_power()
         cluster.follow(cluster.expect("member-down", also=CLOCK)["member-down"])
     else:
-        until("the removal", lambda: "removed from" in cluster.any().ctl(f"member remove {host.name}", None))
-    cluster.hosts = others
-    host.destroy()
+        until("the removal", lambda: "removed from" in asked.ctl(f"member remove {host.name}", None))
+    cluster.witness.held.pop(host, None)
+    if len(others) < MEMBERS and cluster.rng.random() < 0.5:
+        if not host.inside:
+            host.switch_on()
+        cluster.join(host)
+    else:
+        host.destroy()
     cluster.fill_up()
 
 
@@ -58,8 +78,8 @@ def back_up(cluster: Cluster) -> None:
 
 
 def undo(cluster: Cluster) -> None:
-    with cluster.record.is_writing:
-        revision = cluster.record.revision()
+    with cluster.witness.is_writing:
+        revision = cluster.any().ask("get k -w json")["header"]["revision"]
         cluster.any().ctl(f"del --prefix {PREFIX}")
         cluster.any().ctl(f"undo --prefix {PREFIX} --to {revision} --yes")
 
@@ -67,10 +87,7 @@ def undo(cluster: Cluster) -> None:
 def set_limits(cluster: Cluster) -> None:
     prefix, gigabytes = f"/team-{next(cluster.names)}/", cluster.rng.randrange(1, 4)
     cluster.any().ctl(f"setting set quota-backend-bytes {gigabytes}GB")
-    host, command = cluster.any(), f"limit set prefix {prefix} --keys 2"
-    # A member sets a limit only while all others are connected to it. After its restart that can take a second.
-    until("all members to be connected", lambda: "is down" not in host.ctl(command, None))
-    host.ctl(command)
+    cluster.any().ctl(f"limit set prefix {prefix} --keys 2")
     cluster.any().ctl(f"put {prefix}a v")
     cluster.any().ctl(f"put {prefix}b v")
     cluster.any().ctl(f"put {prefix}c v", 1)
@@ -81,43 +98,208 @@ def set_limits(cluster: Cluster) -> None:
 
 
 def lose_quorum(cluster: Cluster) -> None:
-    survivor, mark = cluster.any(), cluster.record.mark()
-    survivor.ctl(f"--endpoints={survivor.address}:2379 {ROOT} get k")
-    lost = [host for host in cluster.hosts if host is not survivor]
-    for host in lost:
-        cluster.steal(host)
-    for host in lost:
-        host.cut_power()
-    cluster.expect("no-quorum", also=(*CLOCK, "backup-behind"))
-    cluster.record.forgive_after(mark)
-    cluster.hosts = [survivor]
-    cluster.found(survivor, "--from /var/lib/cairn")
-    # One machine comes back with the data of the old cluster.
-    returning = lost.pop()
-    for host in lost:
-        host.destroy()
-    returning.switch_on()
-    returning.run("systemctl disable --now cairn-backup")
-    cluster.join(returning)
-    cluster.fill_up()
-    if cluster.backup:
-        cluster.start_backup(cluster.any())
+    lost = recover_quorum(cluster)
+    if cluster.rng.random() < 0.5:
+        # One machine comes back with the data of the old cluster.
+        returning = lost.pop()
+        for host in lost:
+            host.destroy()
+        returning.switch_on()
+        cluster.stop_backup(returning)
+        cluster.join(returning)
+    else:
+        cluster.lost.append(lost)
+    cluster.finish_recovery()
+
+
+def recover_quorum(cluster: Cluster) -> list[Host]:
+    """Leaves a cluster of one member. Returns the lost machines."""
+    survivor, kept = cluster.any(), cluster.witness.write(cluster.hosts)
+    is_behind = cluster.rng.random() < 0.5
+    if is_behind:
+        survivor.kill_member()
+        cluster.witness.write([host for host in cluster.hosts if host is not survivor])
+    lost = cluster.give_up_production(survivor)
+    if not is_behind:
+        cluster.expect("no-quorum", also=(*CLOCK, "backup-behind"))
+    if cluster.rng.random() < 0.5:
+        survivor.kill_member()
+    else:
+        survivor.start_member()
+    said = found(cluster, survivor, f"{FROM_OWN_STORE} {cluster.rng.choice(['', '--replace'])}")
+    cluster.take_as_production(survivor, said, kept)
+    return lost
+
+
+def found(cluster: Cluster, host: Host, flags: str, between: Callable[[], None] = lambda: None) -> str:
+    """Types `cairn init` with a slip, and returns all that it printed."""
+    status, said = cluster.type(host, f"cairn init {flags}", between)
+    # With these flags, the command may refuse to run again if the interruption came after its work was done.
+    assert status == 0 or "--copy" in flags or "--replace" in flags, said
+    return said
+
+
+def abandon_recovery(cluster: Cluster) -> None:
+    """The lost members return while `init` runs, so the operator interrupts it. Later they fail for good."""
+    survivor, kept = cluster.any(), cluster.witness.write(cluster.hosts)
+    for host in cluster.hosts:
+        host.kill_member()
+    line = f"cairn init {FROM_OWN_STORE} {cluster.rng.choice(['', '--replace'])}"
+    store = survivor.home / "root/var/lib/cairn/member"
+    inode = store.stat().st_ino
+    # `init` replaces the survivor's key, if it gets that far.
+    sh(f"cp {survivor.pki}/root.pem {survivor.pki}/root.key .")
+    step = cluster.rng.choice(["Reading", "Using"])
+    said = Command(survivor, line).interrupt(lambda printed: printed.startswith(step))
+    if store.exists() and store.stat().st_ino == inode:
+        note("a recovery is abandoned")
+        for host in cluster.hosts:
+            host.start_member()
+        cluster.check(also=CLOCK)
+        said, kept = "", cluster.restore_points[-1]
+        lost = cluster.give_up_production(survivor)
+    else:
+        cluster.witness.revoke("root")
+        cluster.hosts.remove(survivor)
+        lost = cluster.give_up_production(None)
+    cluster.lost.append(lost)
+    cluster.take_as_production(survivor, said + run(survivor, line)[1], kept)
+    cluster.finish_recovery()
 
 
 def lose_everything(cluster: Cluster) -> None:
-    if not cluster.backup:
-        back_up(cluster)
+    rng = cluster.rng
+    source = cluster.wait_for_backup()
     assert cluster.backup
-    cluster.steal(cluster.any())
-    mark = cluster.record.mark()
-    cluster.wait_for_backup()
-    for host in cluster.hosts:
+    kept = cluster.restore_points[-1]
+    if rng.random() < 0.5:
+        timeline = next(line for line in cluster.timelines() if source.endswith(line["line"]))
+        first = timeline["spans"][-1]["from_revision"]
+        kept = rng.choice([write for write in cluster.restore_points if write.revision >= first])
+        source += f" --to={kept.revision}"
+        # Settings and limits go back with the keys.
+        cluster.lasting.clear()
+    cluster.stop_backup(cluster.backup[0])
+    cluster.witness.write(cluster.hosts)
+    old_machine = cluster.any() if rng.random() < 0.5 else None
+    if old_machine:
+        old_machine.kill_member()
+    cluster.lost.append(cluster.give_up_production(old_machine))
+    founder = old_machine or Host()
+    if old_machine:
+        source += rng.choice(["", " --replace"])
+        status, said = run(founder, f"cairn init {source}")
+        assert status != 0, f"a backup has replaced a newer store\n{said}"
+        cluster.empty(founder)
+    # Without `--line`, the command must refuse or take the only timeline.
+    status, said = run(founder, f"cairn init {cluster.from_backup()}") if rng.random() < 0.3 else (1, "")
+    if status != 0:
+        said = found(cluster, founder, source, lambda: start_afresh(cluster, founder))
+    cluster.take_as_production(founder, said, kept)
+    cluster.finish_recovery()
+
+
+def start_afresh(cluster: Cluster, host: Host) -> None:
+    if cluster.rng.random() < 0.5:
+        return
+    cluster.empty(host)
+    has_begun = (host.pki / "source").exists()
+    status, _ = run(host, "cairn init")
+    # A restore that has changed nothing yet leaves a new machine, on which `init` does what it always does.
+    if status == 0:
+        assert not has_begun, "an unfinished restore has become an empty cluster"
+        cluster.empty(host)
+        sh(f"rm {host.pki}/ca.pem {host.pki}/ca.key")
+
+
+def copy_for_staging(cluster: Cluster) -> None:
+    source = cluster.wait_for_backup()
+    assert cluster.backup
+    host = Host()
+    if cluster.rng.random() < 0.3:
+        note("--copy is forgotten")
+        run(host, f"cairn init {source}")
+        meet(cluster, [host])
         host.destroy()
-    cluster.record.forgive_after(mark)
-    cluster.hosts = [Host()]
-    cluster.found(cluster.hosts[0], f"--from {cluster.backup[1]} --identity-file age.key")
-    cluster.fill_up()
-    cluster.start_backup(cluster.any())
+        return
+    said = found(cluster, host, f"{source} --copy", lambda: start_afresh(cluster, host))
+    assert host.is_running(), said
+    note("a staging copy is made")
+    assert not accepts(host, APP), "the application can write to the copy"
+    # The copy has production's backup target too, and its root key must not work in production.
+    cluster.run_backup(host, cluster.backup[1])
+    cluster.wait_for_timeline(host, host.ask("put staging v -w json")["header"]["revision"])
+    cluster.stop_backup(host)
+    cluster.witness.revoke(f"{host.pki}/root")
+    if cluster.staging:
+        cluster.staging.destroy()
+    cluster.staging = host
+
+
+def bring_back(cluster: Cluster) -> None:
+    if not cluster.lost:
+        cluster.lost.append(recover_quorum(cluster))
+        cluster.finish_recovery()
+    returning = cluster.lost.pop(cluster.rng.randrange(len(cluster.lost)))
+    for host in returning:
+        host.switch_on()
+        cluster.stop_backup(host)
+    until("a quorum or a stop", lambda: any(not one.is_running() or served_cluster(one) for one in returning))
+    cluster.witness.write_to_rival(returning)
+    meet(cluster, returning)
+    for host in returning:
+        host.kill_member()
+    host = returning.pop(cluster.rng.randrange(len(returning)))
+    for other in returning:
+        other.destroy()
+    status, said = cluster.try_join(host)
+    if status != 0:
+        assert "has the authority of another cluster" in said, said
+        note("join refuses a machine with another CA")
+        host.destroy()
+    if len(cluster.hosts) > MEMBERS_MAX:
+        remove(cluster)
+
+
+def use_wrong_machine(cluster: Cluster) -> None:
+    """Types commands of other procedures on a member, on a lost machine or on the staging copy."""
+    rng = cluster.rng
+    source = cluster.wait_for_backup()
+    group = rng.choice([cluster.hosts, *cluster.lost[-1:], *([[cluster.staging]] if cluster.staging else [])])
+    host = rng.choice(group)
+    lines = [f"cairn init {data} {flag}" for data in (FROM_OWN_STORE, source) for flag in ("", "--replace", "--copy")]
+    is_lost = group in cluster.lost
+    if is_lost:
+        host.switch_on()
+        cluster.stop_backup(host)
+        host.kill_member()
+    else:
+        # On a lost founder, these would only wait for a quorum.
+        lines += ["cairn init", "cairn init --keep-data"]
+    if cluster.staging and not is_lost:
+        lines.append(cluster.join_line(cluster.any() if host is cluster.staging else cluster.staging))
+    if group is cluster.hosts and rng.random() < 0.5:
+        host.kill_member()
+    for line in rng.sample(lines, 3):
+        status, _ = run(host, line)
+        note(f"a command on the wrong machine {'is refused' if status else 'succeeds'}")
+    if group is cluster.hosts:
+        host.start_member()
+        return
+    meet(cluster, [host])
+    if is_lost:
+        cluster.lost.remove(group)
+        for other in group:
+            other.destroy()
+
+
+def meet(cluster: Cluster, rivals: list[Host]) -> None:
+    for rival in rivals:
+        # One member that has stopped may leave the others without a quorum.
+        if all(other.is_running() for other in rivals) or served_cluster(rival, APP):
+            note(f"a second cluster meets {cluster.witness.check_rival(cluster.hosts[0], rival)}")
+        elif not rival.is_running():
+            note("a second cluster meets a stop")
 
 
 def migrate_in(cluster: Cluster) -> None:
@@ -125,18 +307,20 @@ def migrate_in(cluster: Cluster) -> None:
     url, name = f"http://{OWN_ADDRESS}:2379", f"etcd-{next(cluster.names)}"
     etcd = start(f"{cluster.etcd} --data-dir={name} --listen-client-urls={url} --advertise-client-urls={url}", name)
     until("etcd", lambda: b"true" in get(f"{url}/health"))
-    with cluster.record.is_writing:
+    with cluster.witness.is_writing:
         pairs = json.loads(sh(f"cairnctl {cluster.target()} --command-timeout=60s get --prefix {PREFIX} -w json"))[
             "kvs"
         ]
         for first in range(0, len(pairs), 100):
             puts = [{"requestPut": {"key": pair["key"], "value": pair["value"]}} for pair in pairs[first : first + 100]]
             sh(f"curl -sf {url}/v3/kv/txn -d '{json.dumps({'success': puts})}'")
-        cluster.record.target = f"--endpoints={url}"
-    for host in cluster.hosts:
+        cluster.witness.target = f"--endpoints={url}"
+    for host in itertools.chain(cluster.hosts, *cluster.lost):
         host.destroy()
     founder = Host()
     cluster.hosts, cluster.backup, cluster.lasting = [founder], None, {}
+    cluster.lost.clear()
+    cluster.restore_points.clear()
     follower = start(founder.line(f"cairn init --from {url}"), f"{name}-follower")
     until("the copy", lambda: "following:" in sh(f"cat {name}-follower.log"))
     cluster.fill_up()
@@ -153,24 +337,54 @@ def revoke(cluster: Cluster) -> None:
     cluster.add_user(name)
     flags = flags_of(f"{name}.certs")
     says(f"cairnctl {flags} --endpoints={cluster.any().address}:2379 --command-timeout=60s put k v", "OK")
-    if cluster.rng.random() < 0.5:
-        cluster.any().ctl(f"user delete {name}")
-    else:
-        keys = cluster.any().ask("certificate list --json")["keys"]
-        cluster.any().ctl(f"certificate revoke {next(key['id'] for key in keys if key['name'] == name)}")
-    cluster.shut_out.append(flags.replace(f"{name}.certs/ca", "app.certs/ca"))
+    # A restore to this write has the user and the key.
+    cluster.restore_points.append(cluster.witness.write(cluster.hosts))
+    key = next(key["id"] for key in cluster.certificates()["keys"] if key["name"] == name)
+    command = cluster.rng.choice([f"user delete {name}", f"certificate revoke {key}"])
+    cluster.type(cluster.any(), f"{CTL} {command}")
+    cluster.witness.revoke(f"srv/{name}.certs/client")
 
 
 def rotate(cluster: Cluster) -> None:
-    said = cluster.persist(cluster.any(), "cairnctl certificate rotate", 8)
+    """Begins a rotation and perhaps leaves it open, or finishes or aborts the one that is open."""
+    if cluster.is_rotating:
+        end_rotation(cluster, is_abort=cluster.rng.random() < 0.4)
+        return
+    sh("cp -rT srv/app.certs before-rotation")
+    status, said = cluster.type(cluster.any(), f"{CTL} certificate rotate-ca")
+    assert status == 8, said
     finding = cluster.expect("rotation-unfinished", also=CLOCK)["rotation-unfinished"]
-    old = f"old-{next(cluster.names)}"
-    sh(f"cp -r srv/app.certs srv/{old}")
-    cluster.any().run(next(line for line in said.splitlines() if line.startswith("  cairnctl user add app ")))
-    cluster.follow(finding)
-    cluster.shut_out.append(flags_of(old).replace(f"{old}/ca", "app.certs/ca"))
+    steps = cluster.rng.choice(["none", "renewal", "all"])
+    if steps != "none":
+        cluster.any().run(next(line for line in said.splitlines() if line.startswith("  cairnctl user add app ")))
+    if steps == "all":
+        cluster.follow(finding)
+        cluster.witness.revoke("before-rotation/client")
+    cluster.is_rotating = steps != "all"
 
 
+def end_rotation(cluster: Cluster, is_abort: bool) -> None:
+    listed = cluster.certificates()
+    dropped_id = listed["authority"]["next_id" if is_abort else "id"]
+    if any(key["name"] == "app" and key["authority_id"] == dropped_id for key in listed["keys"]):
+        cluster.witness.revoke(APP)
+    if not is_abort:
+        cluster.witness.revoke("before-rotation/client")
+    line = f"{CTL} certificate rotate-ca {'--abort' if is_abort else ''}"
+    # A repeated `rotate-ca` would begin the next rotation.
+    if is_abort:
+        cluster.type(cluster.any(), line)
+    for _ in range(ROTATIONS_MAX):
+        cluster.any().ctl("user add app --with-certificate")
+        run(cluster.any(), line)
+        if not cluster.certificates()["authority"]["next_id"]:
+            note("a rotation is aborted" if is_abort else "a rotation ends")
+            cluster.any().ctl("user add app --with-certificate")
+            return
+    raise AssertionError("the rotation does not end")
+
+
+# CI plays the even rows in one life, and the odd ones in another. So neighbours take about equally long.
 PROCEDURES: dict[str, Callable[[Cluster], None]] = {
     "join": join,
     "remove": remove,
@@ -179,9 +393,13 @@ PROCEDURES: dict[str, Callable[[Cluster], None]] = {
     "backup": back_up,
     "undo": undo,
     "limits": set_limits,
+    "revoke": revoke,
     "quorum": lose_quorum,
     "total-loss": lose_everything,
-    "migrate": migrate_in,
-    "revoke": revoke,
+    "abandon": abandon_recovery,
+    "return": bring_back,
+    "staging": copy_for_staging,
+    "wrong-machine": use_wrong_machine,
     "rotate": rotate,
+    "migrate": migrate_in,
 }

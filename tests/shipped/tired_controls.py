@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 from machines import Machine
 from support import sh
-from witness import BrokenPromiseError, Witness
+from witness import PREFIX, BrokenPromiseError, Witness, check_findings
 
 
 def fails(wanted: str, check: Callable[[], object]) -> None:
@@ -32,21 +32,30 @@ witness = Witness()
 first = Machine().init()
 first.add_user("app")
 first.add_user("eve")
-witness.write([first])
+early = witness.write([first])
 first.at("snapshot save early.db")
 late = witness.write([first])
 first.at("user delete eve")
 witness.revoke("eve.certs/client")
 witness.check_writes([first])
 witness.check_keys(first)
+fails("wrong verdict", lambda: check_findings(first, ["member-down"], patience_s=1))
+for key, value in (late.number, "other"), (late.number + 1, f"v{late.number + 1}"):
+    first.at(f"put {PREFIX}{key} {value}")
+    fails("invented write", lambda: witness.check_writes([first]))
+    first.at(f"put {PREFIX}{late.number} v{late.number}")
 first.kill()
 
 restored = restore()
 fails("revoked key", lambda: witness.check_keys(restored))
 for said in "", f"may be lost     writes after revision {late.revision}: the missing voters were a quorum":
-    witness.accept_printed_loss(restored, said)
+    witness.accept_printed_loss(restored, said, kept=early)
     fails("hidden loss", lambda: witness.check_writes([restored]))
-witness.accept_printed_loss(restored, f"point        revision {late.revision - 1}, as of now")
+said = f"point        revision {late.revision - 1}, as of now"
+# No output excuses the loss of a write that the source was known to have.
+witness.accept_printed_loss(restored, said, kept=late)
+fails("hidden loss", lambda: witness.check_writes([restored]))
+witness.accept_printed_loss(restored, said, kept=early)
 witness.check_writes([restored])
 
 said = sh(first.join_line(restored))

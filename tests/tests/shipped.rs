@@ -272,39 +272,6 @@ fn clusters_and_backups_of_earlier_releases_gain_the_rules_of_recovery() {
     });
 }
 
-/// A life mostly waits, so several fit on one core.
-const TIRED_LANES: usize = 4;
-
-#[test]
-fn a_tired_operator_causes_no_hidden_loss_revived_key_or_unnoticed_cluster() {
-    if !runs() {
-        return;
-    }
-    let dir = tempdir().expect("a directory");
-    let key = dir.path().join("age.key");
-    let recipient = tools::new_age_key(&key);
-    let lives =
-        std::env::var("CAIRN_LIVES").map_or(scale::count(1, 50), |text| text.parse().expect("a number"));
-    let first_seed = scale::seed();
-    let steps = scale::count(3, 8).to_string();
-    let live = async |number: usize| {
-        let seed = (first_seed + number as u64).to_string();
-        output_of(
-            "tired.py",
-            &[&tools::cairn(), &tools::cairnctl(), recipient.as_ref(), &key, seed.as_ref(), steps.as_ref()],
-        )
-    };
-    let transcripts = scale::in_lanes(TIRED_LANES, lives, live);
-    let mut events = BTreeMap::<&str, usize>::new();
-    for event in transcripts.iter().flat_map(|text| text.lines()).filter_map(|line| line.strip_prefix("  * "))
-    {
-        *events.entry(event).or_default() += 1;
-    }
-    for (event, count) in events {
-        println!("{count:5} times {event}");
-    }
-}
-
 #[test]
 fn each_check_on_the_tired_operator_can_fail() {
     if runs() {
@@ -313,7 +280,7 @@ fn each_check_on_the_tired_operator_can_fail() {
 }
 
 /// Each this many consecutive lives of 20 steps have every pair of procedures.
-const LIVES_WITH_ALL_PAIRS: usize = 8;
+const LIVES_WITH_ALL_PAIRS: usize = 14;
 
 #[test]
 fn a_cluster_lives_through_a_sequence_of_procedures() {
@@ -327,22 +294,35 @@ fn a_cluster_lives_through_a_sequence_of_procedures() {
     let key = dir.path().join("age.key");
     let recipient = tools::new_age_key(&key);
     let lives =
-        std::env::var("CAIRN_LIVES").map_or(scale::count(1, 50), |text| text.parse().expect("a number"));
+        std::env::var("CAIRN_LIVES").map_or(scale::count(2, 70), |text| text.parse().expect("a number"));
     let first_seed = scale::seed();
     let live = async |number: usize| {
         let seed = (first_seed + number as u64).to_string();
-        let length = if scale::is_full() { "20" } else { "each" };
+        let length = if scale::is_full() { "20" } else { "half" };
         output_of(
             "life.py",
             &[&debian, &PACKAGE, &etcd.etcd, recipient.as_ref(), &key, seed.as_ref(), length.as_ref()],
         )
     };
     let transcripts = scale::in_lanes(3, lives, live);
+    print_events(&transcripts);
     let missing = print_pairs(&transcripts);
     assert!(
         missing == 0 || lives < LIVES_WITH_ALL_PAIRS || !scale::is_full(),
         "{missing} pairs did not occur"
     );
+}
+
+/// Prints how often the lives have reached each mistake and each of its outcomes.
+fn print_events(transcripts: &[String]) {
+    let mut events = BTreeMap::<&str, usize>::new();
+    for event in transcripts.iter().flat_map(|text| text.lines()).filter_map(|line| line.strip_prefix("  * "))
+    {
+        *events.entry(event).or_default() += 1;
+    }
+    for (event, count) in events {
+        println!("{count:5} times {event}");
+    }
 }
 
 /// Prints how often the procedure of each column has followed that of each row. Returns how many pairs are missing.
