@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What Helm makes of the chart's values in a real kube-apiserver: installs, upgrades from 0.3.0, and refusals.
+"""What Helm makes of the chart's values in a real kube-apiserver: installs, upgrades, and refusals.
 
-Owns      one namespace for each check, and a copy of the chart 0.3.0.
+Owns      one namespace for each check, and copies of the released charts.
 Holds     a check reads the objects from the API server, so it covers the templates' lookups.
 Never     runs a pod: manual_kubernetes.py does.
 """
@@ -10,14 +10,14 @@ import json
 import re
 from collections.abc import Callable
 from functools import partial
+from itertools import product
 from pathlib import Path
 from typing import Any
 
 from apiserver import CURL
 from support import PATIENCE_S, ROOT, sh, start, until
 
-COMMIT_0_3_0 = "b8ffe1f3"
-CHART_0_3_0 = "released/tools/dist/helm/cairn"
+RELEASED_COMMITS = {"0.3.0": "b8ffe1f3", "0.4.0": "d1d229be"}
 GROUPS = {
     "statefulsets": "apis/apps/v1",
     "deployments": "apis/apps/v1",
@@ -57,8 +57,16 @@ class Release:
     def apply(self, flags: str = "", status: int = 0) -> str:
         return self.helm(f"upgrade --install store {self.chart} {flags}", status)
 
-    def apply_0_3_0(self, flags: str = "", status: int = 0) -> None:
-        self.helm(f"upgrade --install store {CHART_0_3_0} {flags}", status)
+    def apply_released(self, version: str, flags: str = "", status: int = 0) -> None:
+        self.helm(f"upgrade --install store {version}/tools/dist/helm/cairn {flags}", status)
+
+    def apply_0_4_0(self, flags: str = "", status: int = 0) -> None:
+        self.apply_released("0.4.0", flags, status)
+
+    def begin_at_0_3_0(self, flags: str = "") -> None:
+        """Afterwards the release runs the chart 0.4.0, but lacks the values that this chart has added."""
+        self.apply_released("0.3.0", flags)
+        self.apply_0_4_0("--reuse-values")
 
     def apply_with_job(self, job: str, flags: str, run: Callable[[], None] = lambda: None) -> None:
         """Upgrades, calls `run` when the hook exists, and reports its success as the controller of jobs would."""
@@ -127,25 +135,25 @@ def an_extra_flag_leaves_the_retention(release: Release) -> None:
     assert "never compact" in release.apply("--reuse-values --set compaction.retention=0")
 
 
-def a_template_deletes_no_backup_that_0_3_0_kept(release: Release) -> None:
+def a_template_deletes_no_backup_that_a_release_has_kept(release: Release) -> None:
     render = f"template store {release.chart} {BACKUP}"
     assert "--keep-for=7d" in release.helm(render)
     for flags in "[]", '["--recipient=age1"]':
         assert "--keep" not in release.helm(f"{render} --set-json 'backup.extraArgs={flags}'")
 
 
-def a_release_of_0_3_0_keeps_its_retention(first: Release) -> None:
+def a_release_that_began_at_0_3_0_keeps_its_retention(first: Release) -> None:
     without = "--set 'extraArgs={--log-level=info},backup.extraArgs={--interval=3s}'"
     own = "--set 'extraArgs={--auto-compaction-retention,8h},backup.extraArgs={--keep-for=90d}'"
     for flags in "", without, own:
         for upgrade in "--reuse-values", f"{BACKUP} {flags}":
             release = first.another()
-            release.apply_0_3_0(f"{BACKUP} {flags}")
+            release.begin_at_0_3_0(f"{BACKUP} {flags}")
             before = release.retention()
             for _ in range(2):
                 assert ("never compact" in release.apply(upgrade)) == (flags == without)
                 assert release.retention() == before, (flags, upgrade, release.retention())
-    first.apply_0_3_0(BACKUP)
+    first.begin_at_0_3_0(BACKUP)
     first.apply("--reuse-values --set 'extraArgs={--log-level=info}'")
     assert first.flags("--auto-compaction") == ["--auto-compaction-retention=1h"]
     first.apply("--reuse-values --set backup.keep=90")
@@ -156,7 +164,7 @@ def the_server_certificate_has_each_name_of_the_service(release: Release) -> Non
     def spec(name: str) -> Any:
         return release.get("certificates", name)["spec"]
 
-    release.apply_0_3_0()
+    release.begin_at_0_3_0()
     before = {name: spec(name) for name in ("store-ca", "store-peer", "store-root", "store-server")}
     release.apply("--reuse-values")
     service = f"store.{release.namespace}"
@@ -180,7 +188,7 @@ def a_shared_issuer_admits_only_named_certificates(release: Release) -> None:
     assert release.flags("--client-cert-allowed") == [f"--client-cert-allowed-hostname={root},a.test"]
 
     old = release.another()
-    old.apply_0_3_0(issuer)
+    old.begin_at_0_3_0(issuer)
     for flags in "--reuse-values", issuer:
         assert "accept every certificate of the issuer shared, also" in old.apply(flags)
         assert not old.flags("--client-cert-allowed"), "no client is locked out"
@@ -203,7 +211,7 @@ def delete_claim(release: Release, name: str) -> None:
 
 
 def a_failed_restore_never_becomes_an_empty_cluster(first: Release) -> None:
-    for release, install in (first, Release.apply), (first.another(), Release.apply_0_3_0):
+    for release, install in (first, Release.apply), (first.another(), Release.apply_0_4_0):
         install(release, f"{RESTORE} --timeout=1s", 1)
         release.refuses(RESTORE, "The job store-restore of an earlier attempt")
         assert not release.names("statefulsets")
@@ -231,7 +239,7 @@ def a_restore_refuses_old_claims_and_running_members(release: Release) -> None:
     release.refuses(RESTORE, "an upgrade cannot restore")
 
     old = release.another()
-    old.apply_0_3_0(f"{RESTORE} --no-hooks")
+    old.begin_at_0_3_0(f"{RESTORE} --no-hooks")
     old.apply("--reuse-values")
     assert old.flags(NEVER_BOOTSTRAP) and not old.names("jobs")
 
@@ -262,20 +270,29 @@ def the_running_pods_keep_their_permissions_when_the_account_changes(release: Re
 
 
 def the_members_enable_authentication_themselves(release: Release) -> None:
-    release.refuses("--set auth.enabled=true,image.tag=0.3.0", "needs an image of 0.4.0")
     release.apply("--set auth.enabled=true")
     assert release.flags("--enable-auth") and not release.names("jobs")
 
 
-def an_upgrade_from_0_3_0_changes_nothing_else(first: Release) -> None:
+def an_upgrade_cannot_skip_0_4_0(first: Release) -> None:
+    first.refuses("--set image.tag=0.3.0", "needs an image of 0.4.0")
+    for version, flags in ("0.3.0", "--set image.tag=own"), ("0.4.0", "--set image.tag=0.3.0"):
+        release = first.another()
+        release.apply_released(version, flags)
+        before = release.get("statefulsets")
+        release.refuses("--reset-values", "Upgrade through 0.4.0")
+        assert release.get("statefulsets") == before
+        release.apply_0_4_0("--reuse-values --set image.tag=")
+        release.apply("--reuse-values")
+
+
+def an_upgrade_changes_nothing_else(first: Release) -> None:
     """The new values are absent with --reuse-values, and have their defaults without it."""
     flags = f"{BACKUP} --set-string replicas=5 --set image.tag=3,console=true,s3.secret=keys,s3.caSecret=ca"
-    for upgrade in "--reuse-values", flags:
+    for install, upgrade in product((Release.begin_at_0_3_0, Release.apply_0_4_0), ("--reuse-values", flags)):
         release = first.another()
-        release.apply_0_3_0(flags)
+        install(release, flags)
         before = [release.get("statefulsets")["spec"], release.get("deployments", "store-backup")["spec"]]
-        # A surplus member needs these two to leave its cluster.
-        before[0]["template"]["spec"] |= {"automountServiceAccountToken": True, "terminationGracePeriodSeconds": 3660}
         assert "WARNING" not in release.apply(upgrade)
         assert_kept(before, [release.get("statefulsets")["spec"], release.get("deployments", "store-backup")["spec"]])
 
@@ -339,9 +356,8 @@ def each_value_reaches_its_object(release: Release) -> None:
 
 
 def another_name_is_refused(release: Release) -> None:
-    """The chart 0.3.0 ignored this value, so a values file may have it."""
-    release.apply_0_3_0("--set fullnameOverride=db")
-    release.refuses("--reuse-values", "Set fullnameOverride=store")
+    release.apply_0_4_0()
+    release.refuses("--reuse-values --set fullnameOverride=db", "Set fullnameOverride=store")
 
 
 def a_wrong_value_is_refused_and_an_unknown_key_is_named(release: Release) -> None:
@@ -367,20 +383,19 @@ def a_scale_down_past_the_majority_first_asks_the_members(release: Release) -> N
 
 def members_that_cannot_leave_keep_a_majority(first: Release) -> None:
     step = "--reuse-values --set replicas"
-    for flags in "rbac.create=false", "image.tag=0.3.0":
-        release = first.another()
-        assert "may stop without leaving" in release.apply(f"--set replicas=5,resources=null,{flags}")
-        release.report(5, 4)
-        release.refuses(f"{step}=3", "could cost the quorum")
-        release.report(5, 5)
-        release.refuses(f"{step}=2", "could cost the quorum")
-        release.refuses(f"{step}=3,console=true", "would also restart")
-        release.apply_with_job("store-step-down", f"{step}=3")
-        release.refuses(f"{step}=2", "still stopping")
+    release = first.another()
+    assert "may stop without leaving" in release.apply("--set replicas=5,resources=null,rbac.create=false")
+    release.report(5, 4)
+    release.refuses(f"{step}=3", "could cost the quorum")
+    release.report(5, 5)
+    release.refuses(f"{step}=2", "could cost the quorum")
+    release.refuses(f"{step}=3,console=true", "would also restart")
+    release.apply_with_job("store-step-down", f"{step}=3")
+    release.refuses(f"{step}=2", "still stopping")
 
-    first.apply_0_3_0("--set replicas=5")
+    first.apply_0_4_0("--set replicas=5")
     first.report(5, 5)
-    first.refuses(f"{step}=3", "First upgrade to this chart and its image with replicas=5")
+    first.refuses(f"{step}=3,rbac.create=false", "First upgrade with replicas=5")
     first.apply("--reuse-values")
     first.patch("statefulsets", "store/status", {"status": {"currentRevision": "old", "updateRevision": "new"}})
     first.refuses(f"{step}=1", "wait for the rollout")
@@ -405,8 +420,8 @@ CHECKS = [
     # This one installs cert-manager's kinds, which the others need.
     the_issuer_is_chosen_once,
     an_extra_flag_leaves_the_retention,
-    a_template_deletes_no_backup_that_0_3_0_kept,
-    a_release_of_0_3_0_keeps_its_retention,
+    a_template_deletes_no_backup_that_a_release_has_kept,
+    a_release_that_began_at_0_3_0_keeps_its_retention,
     the_server_certificate_has_each_name_of_the_service,
     a_shared_issuer_admits_only_named_certificates,
     a_failed_restore_never_becomes_an_empty_cluster,
@@ -415,7 +430,8 @@ CHECKS = [
     the_running_pods_keep_their_permissions_when_the_account_changes,
     an_upgrade_without_a_quorum_says_how_to_reach_the_broken_pods,
     the_members_enable_authentication_themselves,
-    an_upgrade_from_0_3_0_changes_nothing_else,
+    an_upgrade_cannot_skip_0_4_0,
+    an_upgrade_changes_nothing_else,
     each_value_reaches_its_object,
     another_name_is_refused,
     a_wrong_value_is_refused_and_an_unknown_key_is_named,
@@ -442,8 +458,9 @@ def define_kinds_of_cert_manager() -> None:
 
 
 def check_releases(helm: str, chart: str) -> None:
-    sh(f"git -c safe.directory='*' -C {ROOT} archive {COMMIT_0_3_0} tools/dist >released.tar")
-    sh("mkdir released; tar -xf released.tar -C released")
+    for version, commit in RELEASED_COMMITS.items():
+        sh(f"git -c safe.directory='*' -C {ROOT} archive --prefix={version}/ {commit} tools/dist >released.tar")
+        sh("tar -xf released.tar")
     for check in CHECKS:
         check(Release(helm, chart))
         print(check.__name__.replace("_", " "))

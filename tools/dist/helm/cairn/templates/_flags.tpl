@@ -2,8 +2,8 @@
 
 {{/* The flags that depend on what a release already runs with.
 
-     `helm upgrade --reuse-values` replaces values.yaml by that of the installed chart. So every value that the chart
-     0.3.0 lacks may be absent, and has its default in a template. */}}
+     `helm upgrade --reuse-values` replaces values.yaml by that of the installed chart, at every upgrade. So a value
+     that any earlier chart lacks may be absent, and has its default in a template. */}}
 
 {{/* Prints a value as a flag takes it. Helm reads a number in a file as a float, and would print 1e+06. */}}
 {{- define "cairn.text" -}}
@@ -59,8 +59,8 @@
 {{- $json }}
 {{- end }}
 
-{{/* In the chart 0.3.0, backup.extraArgs without a retention flag kept every backup. `helm template` cannot tell such a
-     release from a new one, so it gives that list no default. A lookup of a list is empty only without a cluster. */}}
+{{/* A running release whose backup.extraArgs has no retention flag may keep every backup. `helm template` cannot tell it
+     from a new one, so it gives that list no default. A lookup of a list is empty only without a cluster. */}}
 {{- define "cairn.backupArgs" -}}
 {{- $mayKeepAll := and (kindIs "slice" .Values.backup.extraArgs) (not (lookup "apps/v1" "Deployment" .Release.Namespace "")) }}
 {{- $keepFor := dict "name" "keep-for" "value" .Values.backup.keepFor "default" (ternary "" "7d" $mayKeepAll) }}
@@ -99,8 +99,7 @@ extraArgs
 
 {{/* Prints the flags that name the accepted certificates, as items of a list. */}}
 {{- define "cairn.allowedCertificates" -}}
-{{- /* The peer certificate of every release has the common name `peer`, but only that of this release has this SAN.
-       The one from the chart 0.3.0 has both, so old and new pods accept each other during an upgrade. */}}
+{{- /* The peer certificate of every release has the common name `peer`, but only that of this release has this SAN. */}}
 {{- if and (include "cairn.sharesIssuer" .) (not (contains "-peer-cert-allowed-cn" (toJson .Values.extraArgs))) -}}
 - --peer-cert-allowed-hostname={{ include "cairn.name" . }}-0.{{ include "cairn.domain" . }}
 {{- else -}}

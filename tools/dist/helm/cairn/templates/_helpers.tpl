@@ -91,11 +91,6 @@ spec:
     - { name: root, secret: { secretName: {{ $name }}-root, defaultMode: 0440 } }
 {{- end }}
 
-{{/* Prints "true" if the image is from before 0.4.0. */}}
-{{- define "cairn.hasOldImage" -}}
-{{- if regexMatch "^v?0[.][0-3]([.]|$)" (toString .Values.image.tag) }}true{{ end }}
-{{- end }}
-
 {{/* Prints "true" if the chart creates Roles. */}}
 {{- define "cairn.createsRoles" -}}
 {{- if ne (toString (.Values.rbac).create) "false" }}true{{ end }}

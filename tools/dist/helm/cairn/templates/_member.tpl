@@ -32,7 +32,6 @@ spec:
         - name: POD
           valueFrom: { fieldRef: { fieldPath: metadata.name } }
         - { name: CAIRNCTL_CONTEXTS, value: /etc/cairn/members/contexts.json }
-        # An image of 0.3.0 ignores this variable, but would refuse the flag.
         - { name: ETCD_MEMBERS_STATEFULSET, value: {{ $name | quote }} }
         {{- include "cairn.items" .Values.extraEnv | nindent 8 }}
       command:
@@ -63,7 +62,6 @@ spec:
         - --initial-cluster-state=existing
         {{- end }}
         {{- if (.Values.auth).enabled }}
-        {{- if include "cairn.hasOldImage" . }}{{ fail "auth.enabled needs an image of 0.4.0 or later" }}{{ end }}
         - --enable-auth
         {{- end }}
         {{- if .Values.console }}

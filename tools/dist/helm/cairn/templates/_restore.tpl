@@ -17,13 +17,12 @@
 {{- if or (include "cairn.restoredFrom" .) (dig "metadata" "annotations" "helm.sh/hook" "" $claim) }}true{{ end }}
 {{- end }}
 
-{{/* Prints the backup that this release began with, or nothing. The chart 0.3.0 did not record it. */}}
+{{/* Prints the backup that this release began with, or nothing. */}}
 {{- define "cairn.restoredFrom" -}}
 {{- $from := .Values.restore.from | default "" }}
 {{- $list := lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-members" (include "cairn.name" .)) }}
-{{- $annotations := dig "metadata" "annotations" dict $list }}
-{{- $recorded := get $annotations "cairn/restored-from" }}
-{{- if and $from (hasKey $annotations "cairn/restored-from") (ne $from $recorded) }}
+{{- $recorded := dig "metadata" "annotations" "cairn/restored-from" "" $list }}
+{{- if and $from $list (ne $from $recorded) }}
 {{- fail (printf "an upgrade cannot restore %s into members that already run. Install a new release for the restore, or remove restore.from" $from) }}
 {{- end }}
 {{- $from | default $recorded }}

@@ -7,11 +7,6 @@
 {{ include "cairn.memberPod" . | fromYaml | toJson | sha256sum }}
 {{- end }}
 
-{{/* Prints "true" if a surplus member of this revision leaves its cluster before it stops. */}}
-{{- define "cairn.surplusMembersLeave" -}}
-{{- if and (include "cairn.createsRoles" .) (not (include "cairn.hasOldImage" .)) }}true{{ end }}
-{{- end }}
-
 {{/* Prints the most replicas that the release is known to have had. So many members may still exist. */}}
 {{- define "cairn.replicasMax" -}}
 {{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "cairn.name" .) }}

@@ -50,7 +50,7 @@ metadata:
     # A parent chart may include this one twice, under two aliases.
     cairn/chart: {{ .Chart.Name }}
     cairn/pod-hash: {{ include "cairn.podHash" . | quote }}
-    cairn/surplus-members-leave: {{ include "cairn.surplusMembersLeave" . | quote }}
+    cairn/surplus-members-leave: {{ include "cairn.createsRoles" . | quote }}
     cairn/replicas-max: {{ include "cairn.replicasMax" . | quote }}
 spec:
   serviceName: {{ $name }}-peers

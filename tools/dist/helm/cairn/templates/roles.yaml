@@ -1,14 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 {{- if include "cairn.createsRoles" . }}
 {{- $name := include "cairn.name" . }}
-{{- /* The members of the chart 0.3.0 ran under the default account, and may need its image pull secrets. */}}
+{{- /* The members may need the image pull secrets of the default account. */}}
 {{- $account := .Values.serviceAccountName | default "default" }}
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   name: {{ $name }}-members
   annotations:
-    # Pods outlive their revision. During a rollback to the chart 0.3.0, a surplus member still needs this Role.
+    # Pods outlive their revision. After an uninstall, they need this Role to learn that all of them stop.
     helm.sh/resource-policy: keep
 rules:
   - apiGroups: [apps]

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 {{- /* A surplus member leaves its cluster before it stops, however `replicas` was changed. These checks are for those
-       that cannot: they run 0.3.0, may not read the StatefulSet, or are down. */}}
+       that cannot: they may not read the StatefulSet, or are down. */}}
 {{- $name := include "cairn.name" . }}
 {{- $replicas := int .Values.replicas }}
 {{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
@@ -12,7 +12,7 @@
 {{- if not $membersLeave }}
 {{- $majority := add1 (div $before 2) }}
 {{- $down := sub $before (dig "status" "readyReplicas" 0 $live) }}
-{{- $advice := printf "First upgrade to this chart and its image with replicas=%d and rbac.create=true, and wait for the rollout" $before }}
+{{- $advice := printf "First upgrade with replicas=%d and rbac.create=true, and wait for the rollout" $before }}
 {{- if gt (dig "status" "replicas" 0 $live | int) $before }}
 {{- fail "the pods of the last scale-down are still stopping. Wait until they are gone" }}
 {{- else if lt $replicas (add $majority $down) }}
