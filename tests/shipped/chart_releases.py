@@ -244,6 +244,15 @@ def a_restore_refuses_old_claims_and_running_members(release: Release) -> None:
     assert old.flags(NEVER_BOOTSTRAP) and not old.names("jobs")
 
 
+def a_template_leaves_argo_cd_no_claim_to_delete(release: Release) -> None:
+    rendered = release.helm(f"template store {release.chart} {RESTORE}")
+    assert "helm.sh/hook" not in rendered and "argoproj.io/hook" not in rendered
+    early = [text for text in rendered.split("\n---\n") if "sync-wave" in text]
+    [claim, job] = early
+    assert "kind: PersistentVolumeClaim" in claim and "Prune=false,Delete=false" in claim and "kind: Job" in job
+    assert all('sync-wave: "-1"' in text for text in early), "a claim may wait for its first consumer"
+
+
 def a_start_warns_of_the_claims_of_a_larger_cluster(first: Release) -> None:
     for release, replicas, warns in (first, 1, True), (first.another(), 2, False):
         for number in range(3):
@@ -426,6 +435,7 @@ CHECKS = [
     a_shared_issuer_admits_only_named_certificates,
     a_failed_restore_never_becomes_an_empty_cluster,
     a_restore_refuses_old_claims_and_running_members,
+    a_template_leaves_argo_cd_no_claim_to_delete,
     a_start_warns_of_the_claims_of_a_larger_cluster,
     the_running_pods_keep_their_permissions_when_the_account_changes,
     an_upgrade_without_a_quorum_says_how_to_reach_the_broken_pods,

@@ -5,7 +5,8 @@
 {{- $name := include "cairn.name" . }}
 {{- /* Claims beyond `replicas` count too: after a step up, their members would form the old cluster again. */}}
 {{- $oldClaims := list }}
-{{- range (lookup "v1" "PersistentVolumeClaim" .Release.Namespace "").items }}
+{{- $claims := lookup "v1" "PersistentVolumeClaim" .Release.Namespace "" }}
+{{- range $claims.items }}
 {{- if regexMatch (printf "^data-%s-[0-9]+$" (regexQuoteMeta $name)) .metadata.name }}
 {{- $oldClaims = append $oldClaims .metadata.name }}
 {{- end }}
@@ -17,15 +18,27 @@
 {{- end }}
 {{- fail (printf "a restore needs new volumes, and these claims exist: %s. %s" (join ", " $oldClaims) $advice) }}
 {{- end }}
+{{- /* A lookup of a list is empty only in `helm template`, whose output has no hooks: Argo CD would run them at every
+       sync, and delete the claim if one fails. The claim and the job share a sync wave there, because a claim may be
+       bound only once its pod exists. */}}
+{{- $usesHooks := not (empty $claims) }}
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   name: data-{{ $name }}-0
   annotations:
+    {{- if $usesHooks }}
     helm.sh/hook: pre-install,pre-upgrade
     helm.sh/hook-weight: "-1"
     # By default Helm would first delete a claim of this name.
     helm.sh/hook-delete-policy: hook-failed
+    {{- else }}
+    argocd.argoproj.io/sync-wave: "-1"
+    # The claim outlives restore.from and the application, as those of the other members do.
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
+    helm.sh/resource-policy: keep
+    {{- end }}
 spec:
   {{- include "cairn.claim" . | nindent 2 }}
 ---
@@ -34,7 +47,11 @@ kind: Job
 metadata:
   name: {{ $name }}-restore
   annotations:
+    {{- if $usesHooks }}
     helm.sh/hook: pre-install,pre-upgrade
+    {{- else }}
+    argocd.argoproj.io/sync-wave: "-1"
+    {{- end }}
 spec:
   backoffLimit: 2
   template:
