@@ -135,6 +135,16 @@ def an_extra_flag_leaves_the_retention(release: Release) -> None:
     assert "never compact" in release.apply("--reuse-values --set compaction.retention=0")
 
 
+def only_an_explicit_value_ends_the_backup(release: Release) -> None:
+    release.apply_0_4_0(BACKUP)
+    for flags in "--set console=true", "--reuse-values --set backup.target=":
+        release.refuses(flags, "--set backup.target=none")
+        assert "store-backup" in release.names("deployments")
+    assert "WARNING" not in release.apply("--reuse-values --set backup.target=none")
+    assert "store-backup" not in release.names("deployments")
+    release.apply("--set console=true")
+
+
 def a_template_deletes_no_backup_that_a_release_has_kept(release: Release) -> None:
     render = f"template store {release.chart} {BACKUP}"
     assert "--keep-for=7d" in release.helm(render)
@@ -429,6 +439,7 @@ CHECKS = [
     # This one installs cert-manager's kinds, which the others need.
     the_issuer_is_chosen_once,
     an_extra_flag_leaves_the_retention,
+    only_an_explicit_value_ends_the_backup,
     a_template_deletes_no_backup_that_a_release_has_kept,
     a_release_that_began_at_0_3_0_keeps_its_retention,
     the_server_certificate_has_each_name_of_the_service,

@@ -337,7 +337,9 @@ def backup_and_restore() -> None:
     console = fetch("statefulset store")["spec"]["template"]["spec"]["containers"][0]["command"].count(
         "--enable-console"
     )
-    run(f"helm upgrade store {CHART} --set replicas=3,console={'true' if console else 'false'}")
+    reset = f"helm upgrade store {CHART} --set replicas=3,console={'true' if console else 'false'}"
+    assert "would delete the running backup" in run(reset, status=1)
+    run(f"{reset},backup.target=none")
     assert not sh("kubectl get deployment/store-backup --output=name --ignore-not-found")
     with section("kubernetes.md#configure-the-chart") as steps:
         run(steps.take("helm get values"), {"REVISION": good, "replicas=N": "replicas=3"})

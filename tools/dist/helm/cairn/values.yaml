@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 
 # The number of members. Change it with `helm upgrade RELEASE CHART --reuse-values --set replicas=N`. Without
-# --reuse-values, Helm resets the image and deletes the backup Deployment.
+# --reuse-values, Helm resets all other values, including the image.
 replicas: 3
 
 # The name of the Service, and the prefix of all other resource names. Defaults to the release name. It cannot be
@@ -143,7 +143,8 @@ s3:
   caSecret: ""
 
 backup:
-  # Enables continuous backup to this location, such as s3://BUCKET/PREFIX.
+  # Enables continuous backup to this location, such as s3://BUCKET/PREFIX. `none` ends a running backup. Helm refuses
+  # an upgrade that would end it because this value is empty.
   target: ""
   # The window for point-in-time restore. Defaults to 7d for a new backup. An empty keepFor or keep leaves the current
   # retention unchanged, unless backup.extraArgs has --keep-for or --keep.

@@ -91,6 +91,11 @@ spec:
     - { name: root, secret: { secretName: {{ $name }}-root, defaultMode: 0440 } }
 {{- end }}
 
+{{/* Prints "true" if the release has a continuous backup. */}}
+{{- define "cairn.hasBackup" -}}
+{{- if and .Values.backup.target (ne .Values.backup.target "none") }}true{{ end }}
+{{- end }}
+
 {{/* Prints "true" if the chart creates Roles. */}}
 {{- define "cairn.createsRoles" -}}
 {{- if ne (toString (.Values.rbac).create) "false" }}true{{ end }}

@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-{{- if .Values.backup.target }}
+{{- $live := lookup "apps/v1" "Deployment" .Release.Namespace (printf "%s-backup" (include "cairn.name" .)) }}
+{{- if and .Release.IsUpgrade $live (not .Values.backup.target) }}
+{{- fail "backup.target is empty, so this upgrade would delete the running backup, and later writes could not be restored. Add --reuse-values to keep all values, or --set backup.target=none to end the backup" }}
+{{- end }}
+{{- if include "cairn.hasBackup" . }}
 {{- $labels := include "cairn.labels" (list . "cairn-backup") }}
 apiVersion: apps/v1
 kind: Deployment
