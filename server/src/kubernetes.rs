@@ -3,7 +3,7 @@
 //!
 //! Owns      the address, the CA, the namespace and the token of the pod's service account.
 //! Holds     the token and the CA are read for each request, because the kubelet rotates them.
-//! Never     retries, or knows a kind of object.
+//! Never     retries, or interprets an object.
 
 use bytes::Bytes;
 use cairn_host::{
@@ -78,6 +78,10 @@ pub(crate) enum ApplyMode {
 }
 
 impl ObjectPath {
+    pub(crate) fn scale_of(stateful_set: &str) -> ObjectPath {
+        ObjectPath { group: "apis/apps/v1", resource: format!("statefulsets/{stateful_set}/scale") }
+    }
+
     /// Returns `None` if the object does not exist.
     pub(crate) async fn get(&self) -> Result<Option<Value>, KubernetesError> {
         match self.request(Method::GET, "", Bytes::new()).await {

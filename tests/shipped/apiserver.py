@@ -26,14 +26,14 @@ def write_kubeconfig() -> None:
 
 
 class ApiServer:
-    def __init__(self, program: str, endpoints: str, certs: str | None = None) -> None:
+    def __init__(self, program: str, endpoints: str, certs: str | None = None, flags: str = "") -> None:
         sh("test -e sa.key || openssl genrsa -out sa.key; echo test,admin,1,system:masters >tokens")
         tls = f"--etcd-cafile={certs}/ca.pem --etcd-certfile={certs}/client.pem --etcd-keyfile={certs}/client.key"
         self.process = start(
             f"{program} --etcd-servers={endpoints} {tls if certs else ''}"
             " --service-account-key-file=sa.key --service-account-issuer=test"
             " --service-account-signing-key-file=sa.key --token-auth-file=tokens --cert-dir=. --bind-address=127.0.0.1"
-            " --advertise-address=198.18.0.254",
+            f" --advertise-address=198.18.0.254 {flags}",
             "apiserver",
         )
         self.created: set[str] = set()

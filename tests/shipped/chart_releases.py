@@ -24,6 +24,7 @@ GROUPS = {
     "jobs": "apis/batch/v1",
     "certificates": "apis/cert-manager.io/v1",
     "networkpolicies": "apis/networking.k8s.io/v1",
+    "roles": "apis/rbac.authorization.k8s.io/v1",
     "rolebindings": "apis/rbac.authorization.k8s.io/v1",
 }
 BACKUP = "--set backup.target=s3://bucket/prefix"

@@ -314,12 +314,15 @@ def authentication() -> None:
 def an_empty_cluster_has_authentication() -> None:
     remove_store()
     run(f"helm install store {CHART} --set replicas=1,auth.enabled=true")
-    for step in "installing with authentication", "the loss of the only volume":
+    for step in "installing with authentication", "giving up the only volume":
         release = Release("store")
         release.check(step, 1)
         says(f"{release.client} auth status", "Status: true")
         release.pause_writes()
         run("kubectl delete pvc/data-store-0 pod/store-0")
+        eventually("store-0 to wait", lambda: "kubectl delete configmap store-cluster" in log_of("store-0"))
+        assert not release.ready_pods()
+        run("kubectl delete configmap store-cluster")
     remove("store")
 
 

@@ -438,7 +438,8 @@ fn the_values_of_the_chart_reach_a_real_api_server() {
     }
     let dir = tempdir().expect("a directory");
     let chart = tools::release(dir.path()).chart().expect("the chart is made");
-    check("chart_values.py", &[&tools::cairn(), &chart, &fixture_of_row("helm"), &kubernetes()]);
+    let helm = fixture_of_row("helm");
+    check("chart_values.py", &[&tools::cairn(), &tools::cairnctl(), &chart, &helm, &kubernetes()]);
 }
 
 /// A node in User-mode Linux has one slow CPU, and the scenes start about a hundred pods on it.

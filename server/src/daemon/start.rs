@@ -168,8 +168,10 @@ async fn accompany_listed(
         return Err(StartAbort::Exit(DaemonExit::Again));
     }
     let polling = api.clone();
-    tasks
-        .spawn(async move { polling.members_file.as_ref().expect("it is listed").list.keep_current().await });
+    tasks.spawn(async move {
+        let file = polling.members_file.as_ref().expect("it is listed");
+        file.keep_current(|| polling.member()).await;
+    });
     let signalled = api.options().owns_process.then(|| serve::hold_signal(api.clone())).transpose();
     Ok(signalled.map_err(StartFailure::Signals)?)
 }
@@ -283,8 +285,10 @@ async fn prepare_for_clients(
 ) -> Result<(), StartAbort> {
     let options = api.options();
     spend_force();
-    if api.members_file.is_some() {
+    if let Some(file) = &api.members_file {
         listed::finish_founding(&options.member).await;
+        // A member with data must serve without the API server. `keep_current` tries again, and reports a failure.
+        file.update_record(member).await.ok();
     }
     // A forced member forgets its old peers before it takes a write that they lack.
     if let Err(error) = data_dir::write_peers_file(member, options.data_dir.clone()).await

@@ -6,13 +6,16 @@
 //! Holds     1. a member is not ready before a round that began after it had opened to clients. So of two clusters that
 //!              start together, the later one sees the other;
 //!           2. nor is it ready while a listed member of another cluster has a leader, or is among its `Successors`;
-//!           3. only a member that this one has dialled at a listed URL counts, so no caller affects readiness.
+//!           3. only a member that this one has dialled at a listed URL counts, so no caller affects readiness;
+//!           4. nor is it ready while its `ClusterRecord` says that its cluster was replaced.
 //! Never     stops a member, or changes its store.
 
 use super::{
+    cluster_record::ClusterRecord,
     members_file::{ADMISSION_PATH, MembersFile},
     successors::Successors,
 };
+use crate::kubernetes::KubernetesError;
 use cairn_core::state::members::peer_urls_of;
 use cairn_host::{net::transport::body::ResponseBody, process::StoreState, run_blocking};
 use cairn_member::{
@@ -51,12 +54,18 @@ pub(crate) enum ListConflict {
          directories of the cluster that you give up"
     )]
     Superseded(String),
+    #[error(
+        "the ConfigMap {0} records another cluster, which was recovered after this one: delete this member's PVC and \
+         pod. To give up that cluster and its writes instead, delete the PVCs and pods of its members, and run \
+         `kubectl delete configmap {0}`"
+    )]
+    Replaced(String),
 }
 
 impl ListConflict {
     fn peer_url(&self) -> Option<&str> {
         match self {
-            ListConflict::Unchecked => None,
+            ListConflict::Unchecked | ListConflict::Replaced(_) => None,
             ListConflict::OtherCluster(url) | ListConflict::Superseded(url) => Some(url),
         }
     }
@@ -74,29 +83,52 @@ pub(crate) struct ListedClusters {
     conflict: Mutex<Option<ListConflict>>,
     /// Each request of a client reads this, so it needs no lock.
     is_superseded: AtomicBool,
-}
-
-impl Default for ListedClusters {
-    fn default() -> ListedClusters {
-        ListedClusters {
-            conflict: Mutex::new(Some(ListConflict::Unchecked)),
-            is_superseded: AtomicBool::new(false),
-        }
-    }
+    /// Only the members of a StatefulSet have one.
+    pub(super) record: Option<ClusterRecord>,
 }
 
 impl ListedClusters {
+    pub(super) fn new(record: Option<ClusterRecord>) -> ListedClusters {
+        ListedClusters {
+            conflict: Mutex::new(Some(ListConflict::Unchecked)),
+            is_superseded: AtomicBool::new(false),
+            record,
+        }
+    }
+
     pub(crate) fn check(&self) -> Result<(), ListConflict> {
+        if let Some(record) = self.replacing_record() {
+            return Err(ListConflict::Replaced(record.name()));
+        }
         self.conflict.lock().clone().map_or(Ok(()), Err)
     }
 
     /// Returns whether this member's cluster was given up in a recovery, so that its writes would be lost.
     pub(crate) fn is_superseded(&self) -> bool {
-        self.is_superseded.load(Relaxed)
+        self.is_superseded.load(Relaxed) || self.replacing_record().is_some()
     }
 
     pub(crate) fn has_conflict(&self) -> bool {
-        self.check().is_err_and(|conflict| conflict.peer_url().is_some())
+        self.check().is_err_and(|conflict| conflict != ListConflict::Unchecked)
+    }
+
+    /// Returns the record if it says that this member's cluster was replaced.
+    fn replacing_record(&self) -> Option<&ClusterRecord> {
+        self.record.as_ref().filter(|record| record.is_replaced())
+    }
+
+    pub(super) async fn update_record(
+        &self,
+        cluster_id: &str,
+        predecessors: &[&str],
+    ) -> Result<(), KubernetesError> {
+        let Some(record) = &self.record else { return Ok(()) };
+        let was_replaced = record.is_replaced();
+        let result = record.update(cluster_id, predecessors).await;
+        if record.is_replaced() && !was_replaced {
+            warn!(error = %ListConflict::Replaced(record.name()), "this member refuses clients");
+        }
+        result
     }
 
     /// Asks the listed members periodically, until the caller drops this future. It begins before the member has a
@@ -141,12 +173,14 @@ impl ListedClusters {
 
     fn set(&self, member: &Member, conflict: Option<ListConflict>) {
         let url = conflict.as_ref().and_then(ListConflict::peer_url);
-        let is_new = conflict.as_ref().map(discriminant) != self.check().err().as_ref().map(discriminant);
+        let previous = self.conflict.lock().clone();
+        let had_url = previous.as_ref().and_then(ListConflict::peer_url).is_some();
+        let is_new = conflict.as_ref().map(discriminant) != previous.as_ref().map(discriminant);
         match (url, &conflict) {
             (Some(url), Some(error)) if is_new => {
                 warn!(url, %error, "a listed member belongs to another cluster")
             }
-            (None, _) if self.has_conflict() => info!("no listed member serves another cluster any more"),
+            (None, _) if had_url => info!("no listed member serves another cluster any more"),
             _ => {}
         }
         if let Some(url) = url {

@@ -11,8 +11,7 @@ use crate::{
 };
 use cairn_common::syntax::decode_text;
 use cairn_core::founders::{InitialCluster, InitialClusterError, parse_initial_cluster};
-use cairn_host::process::protections::Protection;
-use cairn_host::{process::protections, run_blocking};
+use cairn_host::run_blocking;
 use parking_lot::Mutex;
 use std::{
     fs, io,
@@ -22,9 +21,6 @@ use std::{
 };
 use tokio::{sync::Mutex as AsyncMutex, time::timeout};
 
-const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// The API server has just started this pod. If it stays unreachable for this long, a policy is likely to block it.
-const API_TIMEOUT: Duration = Duration::from_secs(300);
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const DEPARTURE_AGE_MAX: Duration = Duration::from_secs(5);
 /// The chart's Role lets a member read the PVCs of this many pods.
@@ -42,11 +38,6 @@ pub(crate) enum ListError {
     Unlisted(String),
     #[error("the replicas of the StatefulSet do not include {0}")]
     Surplus(String),
-    #[error(
-        "the PVC {0} may have the cluster's data. Raise the replicas to include it, or delete it to start an empty \
-         cluster"
-    )]
-    SurplusVolume(String),
     #[error("--members-statefulset: {0}")]
     Kubernetes(#[from] KubernetesError),
     #[error("the StatefulSet is deleted or has no replicas")]
@@ -117,6 +108,10 @@ impl MemberList {
         &self.own_name
     }
 
+    pub(crate) fn stateful_set_name(&self) -> Option<&str> {
+        self.stateful_set.as_ref().map(|set| set.name.as_str())
+    }
+
     pub(crate) fn follows_stateful_set(&self) -> bool {
         self.stateful_set.is_some()
     }
@@ -159,23 +154,12 @@ impl MemberList {
     /// Asks the API server for the replica count, if there is a StatefulSet.
     pub(crate) async fn refresh(&self) -> Result<(), ListError> {
         let Some(set) = &self.stateful_set else { return Ok(()) };
-        let path = ObjectPath { group: "apis/apps/v1", resource: format!("statefulsets/{}/scale", set.name) };
+        let scale = ObjectPath::scale_of(&set.name).get().await?;
         // Kubernetes omits a count of zero.
-        let replicas = path.get().await?.and_then(|scale| scale["spec"]["replicas"].as_u64());
+        let replicas = scale.and_then(|scale| scale["spec"]["replicas"].as_u64());
         let replicas = replicas.filter(|replicas| *replicas > 0).ok_or(ListError::Stopped)?;
         *set.replicas.lock() = Some(replicas.min(REPLICAS_MAX));
         Ok(())
-    }
-
-    /// Like `refresh`, but waits for an API server that may soon respond. `keep_current` reports errors.
-    async fn refresh_patiently(&self) {
-        let began = Instant::now();
-        while let Err(ListError::Kubernetes(error)) = self.refresh().await
-            && error.is_transient()
-            && began.elapsed() < API_TIMEOUT
-        {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
     }
 
     /// Returns the pods that a scale-down may have excluded, while they still have the cluster's data.
@@ -186,31 +170,18 @@ impl MemberList {
         pods
     }
 
-    /// Fails if a surplus pod has a volume. Without the API server, nothing is known about those.
-    pub(crate) async fn check_for_surplus_volumes(&self) -> Result<(), ListError> {
-        self.refresh_patiently().await;
+    /// Returns the name of a surplus pod's PVC that has a volume.
+    pub(crate) async fn find_surplus_volume(&self) -> Result<Option<String>, ListError> {
+        self.refresh().await?;
         let listed = self.read().await?;
-        for pod in self.surplus_pods(&listed).into_keys().filter(|_| self.knows_replicas()) {
+        for pod in self.surplus_pods(&listed).into_keys() {
             let claim = format!("data-{pod}");
             let path = ObjectPath { group: "api/v1", resource: format!("persistentvolumeclaims/{claim}") };
             if path.get().await?.is_some_and(|claim| claim["spec"]["volumeName"].is_string()) {
-                return Err(ListError::SurplusVolume(claim));
+                return Ok(Some(claim));
             }
         }
-        Ok(())
-    }
-
-    /// Keeps the replica count current, until the caller drops this future.
-    pub(crate) async fn keep_current(&self) {
-        while self.follows_stateful_set() {
-            match self.refresh().await {
-                Err(ListError::Kubernetes(error)) => {
-                    protections::report(Protection::STATEFUL_SET_ACCESS, error)
-                }
-                _ => protections::withdraw(Protection::STATEFUL_SET_ACCESS),
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        Ok(None)
     }
 }
 

@@ -9,14 +9,19 @@
 //! Never     bootstraps a cluster: `daemon::bootstrap::listed` does.
 
 use super::{
+    cluster_record::ClusterRecord,
     departure,
     listed_clusters::{self, ListedClusters},
     member_list::{ListError, MemberList},
 };
+use crate::kubernetes::KubernetesError;
 use cairn_core::founders::InitialCluster;
 use cairn_host::{
     net::transport::{body::ResponseBody, upload::IncomingBody},
-    process::Successions,
+    process::{
+        Successions,
+        protections::{self, Protection},
+    },
 };
 use cairn_member::{
     Caller, Member, MemberId, RpcError,
@@ -39,6 +44,7 @@ use tracing::{debug, info, warn};
 pub(crate) const ADMISSION_PATH: &str = "/members/admit";
 const NAME_BYTES_MAX: usize = 1 << 10;
 const INTERVAL: Duration = Duration::from_millis(500);
+const KUBERNETES_INTERVAL: Duration = Duration::from_secs(5);
 /// A member is removed once it has been unlisted and unconnected for this long. The files of two members may differ
 /// for a while, and a new member needs a moment to connect.
 const REMOVAL_DELAY: Duration = Duration::from_secs(5);
@@ -55,6 +61,28 @@ enum AdmissionError {
     Runs,
     #[error("the listed members belong to two clusters")]
     TwoClusters,
+}
+
+/// Why a pod must not bootstrap an empty cluster, although no listed member has data.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FoundingError {
+    #[error(
+        "the PVC {0} may have the cluster's data. Raise the replicas to include it, or delete it to start an empty \
+         cluster"
+    )]
+    SurplusVolume(String),
+    #[error(
+        "the StatefulSet has had a cluster, whose data are on none of its volumes. Bring a volume back, or restore a \
+         backup. To give up all keys and users and start an empty cluster, run `kubectl delete configmap {0}`"
+    )]
+    HadCluster(String),
+    #[error(
+        "cannot find out whether the StatefulSet has had a cluster: {0}. Let the pod reach the API server, and give its \
+         service account the permissions of the chart's Role"
+    )]
+    Kubernetes(#[from] KubernetesError),
+    #[error(transparent)]
+    List(ListError),
 }
 
 pub(crate) struct MembersFile {
@@ -97,6 +125,7 @@ impl MembersFile {
         successions: Successions,
         dialer: PeerDialer,
     ) -> MembersFile {
+        let record = list.stateful_set_name().map(ClusterRecord::new);
         MembersFile {
             list,
             is_empty: AtomicBool::new(is_empty),
@@ -105,7 +134,7 @@ impl MembersFile {
             has_old_store,
             successions,
             dialer,
-            clusters: ListedClusters::default(),
+            clusters: ListedClusters::new(record),
         }
     }
 
@@ -131,6 +160,46 @@ impl MembersFile {
 
     pub(crate) fn set_stopping(&self, is_stopping: bool) {
         self.is_stopping.store(is_stopping, SeqCst);
+    }
+
+    /// Succeeds only if Kubernetes confirms that the StatefulSet has no data that an empty cluster would hide.
+    pub(crate) async fn check_founding(&self) -> Result<(), FoundingError> {
+        let Some(record) = &self.clusters.record else { return Ok(()) };
+        match self.list.find_surplus_volume().await {
+            Ok(None) => {}
+            Ok(Some(claim)) => return Err(FoundingError::SurplusVolume(claim)),
+            // Outside a pod, there is neither a PVC nor a record.
+            Err(ListError::Kubernetes(KubernetesError::NoPod(_))) => return Ok(()),
+            Err(ListError::Kubernetes(error)) => return Err(error.into()),
+            Err(error) => return Err(FoundingError::List(error)),
+        }
+        if record.exists().await? {
+            return Err(FoundingError::HadCluster(record.name()));
+        }
+        Ok(())
+    }
+
+    /// Records the cluster of `member` in Kubernetes, and learns whether a recovery has replaced it.
+    pub(crate) async fn update_record(&self, member: &Member) -> Result<(), KubernetesError> {
+        let cluster_id = member.cluster_id().to_string();
+        self.clusters.update_record(&cluster_id, &self.successions.predecessors_of(&cluster_id)).await
+    }
+
+    /// Keeps the replica count and the record current, until the caller drops this future. `serving` returns this
+    /// member once it serves clients.
+    pub(crate) async fn keep_current<'a>(&self, serving: impl Fn() -> Option<&'a Member>) {
+        while self.list.follows_stateful_set() {
+            let result = match (self.list.refresh().await, serving()) {
+                (Err(ListError::Kubernetes(error)), _) => Err(error),
+                (_, Some(member)) => self.update_record(member).await,
+                (_, None) => Ok(()),
+            };
+            match result {
+                Ok(()) => protections::withdraw(Protection::STATEFUL_SET_ACCESS),
+                Err(error) => protections::report(Protection::STATEFUL_SET_ACCESS, error),
+            }
+            tokio::time::sleep(KUBERNETES_INTERVAL).await;
+        }
     }
 
     /// Answers a member without data: with the members after its admission, or with "no content" if this one has no

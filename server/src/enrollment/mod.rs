@@ -2,6 +2,7 @@
 //! How a key is enrolled in a cluster of `cairn init`: a machine's by a join token, and a user's by a request.
 
 pub(crate) mod ca_chain;
+mod cluster_record;
 pub(crate) mod departure;
 pub(crate) mod join;
 pub(crate) mod listed_clusters;

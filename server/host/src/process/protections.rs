@@ -71,8 +71,9 @@ impl Protection {
     };
     pub const STATEFUL_SET_ACCESS: Protection = Protection {
         name: "statefulset",
-        consequence: "the member cannot read the replica count of its StatefulSet, so a scale-down can cost the quorum",
-        remedy: "Let the pod reach the Kubernetes API server, and let its service account get statefulsets/scale.",
+        consequence: "the member cannot read its StatefulSet or record its cluster in Kubernetes, so a scale-down can \
+                      cost the quorum, and old volumes can serve after a recovery",
+        remedy: "Let the pod reach the Kubernetes API server, and give its service account the chart's Role.",
     };
 }
 

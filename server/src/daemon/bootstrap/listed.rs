@@ -3,8 +3,8 @@
 //!
 //! Owns      the choice between bootstrapping the cluster and asking it for admission.
 //! Holds     1. only the first listed member bootstraps a cluster, alone, and only after every other listed member has
-//!              said that it has no data, and no surplus pod may have any. So a member that has lost its data never
-//!              bootstraps a second one;
+//!              said that it has no data, no surplus pod may have any, and Kubernetes has no record of an earlier
+//!              cluster. So a member that has lost its data never bootstraps a second one;
 //!           2. two bootstraps never share a cluster id;
 //!           3. a member gives its files up only after a quorum has removed its id, and it keeps those that may have
 //!              writes which the cluster lacks.
@@ -133,7 +133,7 @@ async fn try_once(file: &MembersFile, options: &DaemonOptions) -> Result<Bootstr
         )]),
         true if *first != options.name => Err(vec![format!("none has data, and {first} founds the cluster")]),
         true => {
-            file.list.check_for_surplus_volumes().await.map_err(|error| vec![error.to_string()])?;
+            file.check_founding().await.map_err(|error| vec![error.to_string()])?;
             if !file.list.read().await.is_ok_and(|now| now == listed) {
                 return Err(vec!["the list has changed".to_owned()]);
             }

@@ -105,8 +105,9 @@ auth:
 serviceAccountName: ""
 
 rbac:
-  # Creates the Kubernetes Roles with which the members read their StatefulSet's replica count, and the chart's issuer
-  # writes the TLS secrets. If false, an administrator must apply templates/roles.yaml.
+  # Creates the Kubernetes Roles with which the members read their StatefulSet's replica count and record their
+  # cluster, and the chart's issuer writes the TLS secrets. If false, an administrator must apply templates/roles.yaml,
+  # or a new cluster does not start.
   create: true
 
 # The TLS secrets RELEASE-server, RELEASE-peer and RELEASE-root each hold ca.crt, tls.crt and tls.key. Members reload

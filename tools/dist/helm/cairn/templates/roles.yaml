@@ -23,6 +23,11 @@ rules:
       - data-{{ $name }}-{{ . }}
       {{- end }}
     verbs: [get]
+  # The members record here that they have had a cluster, and which clusters a recovery has replaced.
+  - apiGroups: [""]
+    resources: [configmaps]
+    resourceNames: [{{ $name }}-cluster]
+    verbs: [get, create, patch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
