@@ -626,3 +626,16 @@ fn sizes_and_days_mean_what_their_form_for_etcd_means() {
     // Go's numbers come first, although this one ends like a size.
     assert_eq!(read("--quota-backend-bytes=0x1B").0.flags.quota_bytes, 27);
 }
+
+#[test]
+fn only_a_stateful_set_with_client_certificates_and_no_choice_founds_with_authentication() {
+    let founds_with_auth = |flags: &[&str], tls: &[&str]| {
+        let arguments = Vec::from_iter(flags.iter().chain(tls).map(|argument| (*argument).to_owned()));
+        validate(&arguments).expect("the flags are valid").0.founds_with_auth
+    };
+    let stateful_set = "--members-statefulset=store";
+    assert!(founds_with_auth(&[stateful_set], NAMED_USERS));
+    assert!(!founds_with_auth(&[stateful_set, "--enable-auth=false"], NAMED_USERS));
+    assert!(!founds_with_auth(&[stateful_set], SHOWN), "root could not log in");
+    assert!(!founds_with_auth(&[], NAMED_USERS));
+}

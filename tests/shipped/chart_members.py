@@ -100,6 +100,30 @@ def a_lone_member_waits_after_the_loss_of_its_volume(release: Release, cairn: st
     pods.kill(0)
 
 
+def a_new_cluster_has_authentication_until_root_disables_it(first: Release, cairn: str, cairnctl: str) -> None:
+    pods = Pods(first, cairn, cairnctl, 1)
+    pods.start(0)
+    pods.wait_until_ready()
+    says(f"{pods.client(0, 'shop')} put key value", "permission denied", 1)
+    sh(f"{pods.client(0)} user passwd root --interactive=false <<<secret")
+    certs = f"{pods.dir}/certs"
+    curl = f"curl -s -m30 --cacert {certs}/ca.pem --cert {certs}/shop.pem --key {certs}/shop.key"
+    login = json.dumps({"name": "root", "password": "secret"})
+    says(f"{curl} https://store-0.{pods.domain}:2379/v3/auth/authenticate --json '{login}'", '"token"')
+    sh(f"{pods.client(0)} auth disable")
+    pods.kill(0)
+    pods.start(0)
+    pods.wait_until_ready()
+    says(f"{pods.client(0, 'shop')} put key value", "OK")
+    pods.kill(0)
+
+    pods = Pods(first.another(), cairn, cairnctl, 1, "--set auth.enabled=false")
+    pods.start(0)
+    pods.wait_until_ready()
+    says(f"{pods.client(0, 'shop')} put key value", "OK")
+    pods.kill(0)
+
+
 def a_member_names_the_permission_that_it_needs_to_bootstrap(release: Release, cairn: str, cairnctl: str) -> None:
     pods = Pods(release, cairn, cairnctl, 1)
     rules = release.get("roles", "store-members")["rules"]
@@ -149,6 +173,7 @@ def old_volumes_serve_nobody_while_the_survivor_is_down(release: Release, cairn:
 
 CHECKS = [
     a_lone_member_waits_after_the_loss_of_its_volume,
+    a_new_cluster_has_authentication_until_root_disables_it,
     a_member_names_the_permission_that_it_needs_to_bootstrap,
     old_volumes_serve_nobody_while_the_survivor_is_down,
 ]

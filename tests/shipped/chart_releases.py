@@ -290,8 +290,15 @@ def the_running_pods_keep_their_permissions_when_the_account_changes(release: Re
 
 
 def the_members_enable_authentication_themselves(release: Release) -> None:
-    release.apply("--set auth.enabled=true")
-    assert release.flags("--enable-auth") and not release.names("jobs")
+    variable = values_file({"auth": {"enabled": False}, "extraEnv": [{"name": "ETCD_ENABLE_AUTH", "value": "true"}]})
+    for flags, wanted in (
+        ("", []),
+        ("--set auth.enabled=true", ["--enable-auth"]),
+        ("--set auth.enabled=false", ["--enable-auth=false"]),
+        (variable, []),
+    ):
+        release.apply(flags)
+        assert release.flags("--enable-auth") == wanted and not release.names("jobs")
 
 
 def an_upgrade_cannot_skip_0_4_0(first: Release) -> None:
@@ -314,6 +321,9 @@ def an_upgrade_changes_nothing_else(first: Release) -> None:
         install(release, flags)
         before = [release.get("statefulsets")["spec"], release.get("deployments", "store-backup")["spec"]]
         assert "WARNING" not in release.apply(upgrade)
+        if install is Release.apply_0_4_0 and upgrade == "--reuse-values":
+            # Helm keeps auth.enabled=false, which was the default of 0.4.0.
+            before[0]["template"]["spec"]["containers"][0]["command"].insert(-2, "--enable-auth=false")
         assert_kept(before, [release.get("statefulsets")["spec"], release.get("deployments", "store-backup")["spec"]])
 
 

@@ -313,8 +313,8 @@ def authentication() -> None:
 
 def an_empty_cluster_has_authentication() -> None:
     remove_store()
-    run(f"helm install store {CHART} --set replicas=1,auth.enabled=true")
-    for step in "installing with authentication", "giving up the only volume":
+    run(f"helm install store {CHART} --set replicas=1")
+    for step in "installing one replica", "giving up the only volume":
         release = Release("store")
         release.check(step, 1)
         says(f"{release.client} auth status", "Status: true")

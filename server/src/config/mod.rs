@@ -84,6 +84,8 @@ pub struct DaemonOptions {
     pub advertise_peer: Vec<String>,
     /// True if the first start may bootstrap a cluster.
     pub found_cluster: bool,
+    /// True if a cluster that this member bootstraps begins with authentication, although `--enable-auth` is not set.
+    pub founds_with_auth: bool,
     /// How to find the members of a new cluster, if they are not listed.
     pub discovery: Option<DiscoveryMethod>,
     /// The members of a new cluster by name, from `--initial-cluster`.
@@ -183,7 +185,8 @@ impl DaemonOptions {
         let of_clients: Vec<&ListenUrl> = at.listen_client.iter().chain(&at.listen_client_http).collect();
         let client_tls = tls::client(read, &of_clients, &at.listen_metrics, &member.data_dir, warnings)?;
         let names_users = client_tls.as_ref().is_some_and(|tls| tls.settings.names_users);
-        if member.flags.enable_auth && !(names_users && at.listen_client.iter().any(|url| url.secure)) {
+        let root_can_log_in = names_users && at.listen_client.iter().any(|url| url.secure);
+        if member.flags.enable_auth && !root_can_log_in {
             return refuse(
                 "--enable-auth needs --client-cert-auth and an https client URL, or root could not log in",
             );
@@ -195,6 +198,9 @@ impl DaemonOptions {
         let ping_timeout = read.duration("grpc-keepalive-timeout")?;
         let sends_pings = !ping_interval.is_zero() && !ping_timeout.is_zero();
         let found_cluster = found_cluster(read)?;
+        let is_of_stateful_set = !member.flags.members_statefulset.is_empty();
+        let founds_with_auth =
+            is_of_stateful_set && root_can_log_in && read.raw.text("enable-auth").is_none();
         Ok(DaemonOptions {
             member: MemberOptions { advertise_client: at.advertise_client, ..member },
             gates,
@@ -215,6 +221,7 @@ impl DaemonOptions {
             cors_given: read.raw.text("cors").is_some_and(|text| !parse_list(text).is_empty()),
             hosts: AllowList::new(read.text("host-whitelist")),
             found_cluster,
+            founds_with_auth,
             discovery: discovery::discovery(read, found_cluster)?,
             initial_cluster: BTreeMap::new(),
             others_named: Vec::new(),

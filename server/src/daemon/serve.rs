@@ -4,7 +4,7 @@
 //! Owns      the moment at which it is ready, and the tasks that run in the background from then on.
 //! Holds     the init system is notified that the daemon is ready only after the listeners for clients have started.
 
-use super::{RunningDaemon, replaced};
+use super::{RunningDaemon, bootstrap::listed, replaced};
 use crate::{
     api::{
         ApiState, UnhealthyReason,
@@ -63,7 +63,7 @@ pub(super) async fn serve(daemon: &mut RunningDaemon, clients: Vec<Listener>) ->
     }
     tokio::select! {
         biased;
-        () = enable_auth_if_asked(api, member) => {},
+        () = secure_cluster(api, member) => {},
         ended = member.ended() => return Ok(StopCause::Member(ended)),
     }
     let signalled = daemon.signalled.take().map_or_else(signals::install, Ok)?;
@@ -205,14 +205,27 @@ async fn watch_descriptors() {
     }
 }
 
-/// With `--enable-auth`, returns once authentication is on, and creates the user and the role `root` if they are missing.
-/// So a cluster that starts empty, or from a backup without authentication, is never open to every client. The password
-/// of an existing user stays as it is.
-pub(super) async fn enable_auth_if_asked(api: &ApiState, member: &Member) {
+/// Enables authentication before the first client, if the flags ask for it. So a cluster that starts empty, or with
+/// `--enable-auth` from a backup without authentication, is never open to every client.
+pub(super) async fn secure_cluster(api: &ApiState, member: &Member) {
+    let options = api.options();
+    let is_founding = api.members_file.is_some() && listed::is_founding(options).await;
+    if options.flags.enable_auth || (is_founding && options.founds_with_auth) {
+        enable_auth(member).await;
+    }
+    // The founding ends only now, so that a crash cannot leave the new cluster without authentication.
+    if is_founding {
+        listed::finish_founding(options).await;
+    }
+}
+
+/// Returns once authentication is on, and creates the user and the role `root` if they are missing. The password of an
+/// existing user stays as it is.
+async fn enable_auth(member: &Member) {
     let member = member.called_by(Caller::Itself);
-    while api.options().flags.enable_auth && !member.auth_enabled() {
+    while !member.auth_enabled() {
         match try_to_enable_auth(&member).await {
-            Ok(()) => return info!("enabled authentication, as --enable-auth demands"),
+            Ok(()) => return info!("enabled authentication"),
             // Another member has been faster, and this one has no user to continue as.
             Err(_) if member.auth_enabled() => return,
             Err(error) => warn!(%error, "cannot enable authentication, so the member serves no clients yet"),

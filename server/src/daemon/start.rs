@@ -286,7 +286,6 @@ async fn prepare_for_clients(
     let options = api.options();
     spend_force();
     if let Some(file) = &api.members_file {
-        listed::finish_founding(&options.member).await;
         // A member with data must serve without the API server. `keep_current` tries again, and reports a failure.
         file.update_record(member).await.ok();
     }

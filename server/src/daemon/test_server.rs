@@ -162,7 +162,7 @@ async fn run(
         Ok(Ok((mut daemon, clients))) => {
             let url =
                 clients.first().map(url_of).ok_or_else(|| io::Error::other("it has no listener for clients"));
-            serve::enable_auth_if_asked(&daemon.api, &daemon.member).await;
+            serve::secure_cluster(&daemon.api, &daemon.member).await;
             serve::open_to_clients(&mut daemon, clients);
             report.send(url).expect("the caller waits");
             tokio::select! {

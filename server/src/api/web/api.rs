@@ -126,7 +126,8 @@ impl HttpApi {
             return Some(rejection);
         }
         // The clusters of `cairn init` and of the chart give a name to every certificate, so they cannot refuse one.
-        let follows_etcd = api.gate.is_none() && !api.options().flags.enable_auth;
+        let flags = &api.options().flags;
+        let follows_etcd = api.gate.is_none() && !flags.enable_auth && flags.members_statefulset.is_empty();
         let is_named = remote.user.as_ref().is_some_and(|user| !user.is_empty());
         (self != HttpApi::Level && follows_etcd && is_named && api.auth_enabled())
             .then(|| error(StatusCode::BAD_REQUEST, COMMON_NAME_ERROR))

@@ -91,6 +91,7 @@ pub(in crate::daemon) async fn plan(api: &ApiState) -> Result<BootstrapPlan, Sta
     } else {
         // An earlier start may have left a log under another id.
         offline::clear_data_dir(&options.member)?;
+        finish_founding(&options.member).await;
     }
     Ok(plan)
 }
@@ -177,6 +178,13 @@ pub(in crate::daemon) fn founding_token(options: &MemberOptions) -> io::Result<S
         replace_file(&file, format!("{:016x}", fastrand::u64(..)).as_bytes(), ReplaceOptions::default())?;
     }
     Ok(format!("{}-{}", options.boot.cluster_token, fs::read_to_string(file)?))
+}
+
+/// Returns whether this member has bootstrapped its cluster, in this start or an interrupted one, and not served yet.
+#[allow(clippy::disallowed_methods, reason = "it runs on a blocking thread")]
+pub(in crate::daemon) async fn is_founding(options: &MemberOptions) -> bool {
+    let file = options.data_dir.join(FOUNDING_FILE);
+    run_blocking(move || file.exists()).await
 }
 
 #[allow(clippy::disallowed_methods, reason = "it runs on a blocking thread")]

@@ -96,9 +96,10 @@ compaction:
 console: false
 
 auth:
-  # Enables authentication, so that a client has only the permissions of the user in its certificate's CN. RELEASE-root
-  # keeps all permissions. Setting this back to false does not disable authentication.
-  enabled: false
+  # With authentication, a client has only the permissions of the user in its certificate's CN, and RELEASE-root has all.
+  # By default, a cluster that starts empty gets it, and any other keeps its state. `true` enables it in every cluster.
+  # `false` starts an empty cluster without it, and does not disable it in one that runs.
+  enabled: null
 
 # An existing service account for the members, who mount its token. Set it if the namespace's `default` account has
 # permissions that they should not get.

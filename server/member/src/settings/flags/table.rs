@@ -345,7 +345,7 @@ flag_table! {
         "rate limit for failed logins, per second and client address, after a burst of 50; further logins wait; 0 = no limit")
         => auth_failures_s: u32,
     flag("enable-auth", Security, Bool, "false", "enable-auth", Own,
-        "enable authentication at every start, before the first client is served, and refuse to disable it; adds a missing root user, who logs in with a certificate whose CN is root; needs --client-cert-auth")
+        "enable authentication at every start, before the first client is served, and refuse to disable it; adds a missing root user, who logs in with a certificate whose CN is root; needs --client-cert-auth; unless this is set to false, a member with --members-statefulset and client certificates enables authentication once, when it bootstraps a cluster")
         => enable_auth: bool,
     flag("auth-revoke-watches", Security, Bool, "true", "auth-revoke-watches", Own,
         "cancel a watch when its user loses the read permission; false behaves as etcd does"),

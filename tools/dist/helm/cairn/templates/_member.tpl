@@ -63,6 +63,9 @@ spec:
         {{- end }}
         {{- if (.Values.auth).enabled }}
         - --enable-auth
+        {{- else if and (kindIs "bool" (.Values.auth).enabled) (not (contains "ETCD_ENABLE_AUTH" (toJson .Values.extraEnv))) }}
+        # Without this flag, the member that bootstraps a cluster enables authentication.
+        - --enable-auth=false
         {{- end }}
         {{- if .Values.console }}
         - --enable-console
