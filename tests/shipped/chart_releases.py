@@ -189,7 +189,14 @@ def the_server_certificate_has_each_name_of_the_service(release: Release) -> Non
 
 def a_shared_issuer_admits_only_named_certificates(release: Release) -> None:
     issuer = "--set certManager.issuerRef.name=shared,certManager.issuerRef.kind=ClusterIssuer"
-    release.apply(issuer)
+    for flags in issuer, f"{issuer} --set 'tls.clientNames={{shop}}'":
+        release.refuses(flags, "choose the clients")
+        assert "choose the clients" in release.helm(f"template store {release.chart} {flags}", 1)
+    dedicated = release.another()
+    dedicated.apply()
+    dedicated.refuses(f"--reuse-values {issuer}", "choose the clients")
+
+    release.apply_0_4_0(issuer)
     release.apply("--reuse-values")
     assert release.flags("--client-cert-allowed") == ["--client-cert-allowed-cn=root"]
     peer = f"store-0.store-peers.{release.namespace}.svc"

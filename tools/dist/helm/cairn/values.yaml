@@ -128,8 +128,8 @@ tls:
   extraIpAddresses: []
   # Which client certificates from the CA are accepted besides RELEASE-root. `commonName` accepts the CN `root` and the
   # CNs in clientNames. `dnsName` accepts the SANs in clientNames, so it also rejects the `root` of another release.
-  # `any` accepts all. An empty value keeps the release's current setting. A new release defaults to `commonName` with
-  # an issuerRef and to `any` without one. If this value is empty, setting clientNames changes `any` to `commonName`.
+  # `any` accepts all. An empty value keeps the release's current setting. A new release needs this value with an
+  # issuerRef, and defaults to `any` without one. If this value is empty, setting clientNames changes `any` to `commonName`.
   clientMatch: ""
   # The CNs or SANs of the clients to accept, depending on clientMatch.
   clientNames: []

@@ -80,10 +80,13 @@ root.{{ include "cairn.name" . }}.{{ .Release.Namespace }}.svc
 {{- end }}
 
 {{/* Prints how the members recognize a client: commonName, dnsName, any, or extraArgs if a flag there decides.
-     A running release keeps its way, because the chart cannot know which clients another way would lock out. */}}
+     A running release keeps its way, because the chart cannot know which clients another way would lock out. For the
+     same reason, a shared issuer has no default: `helm template` cannot tell a running release from a new one. */}}
 {{- define "cairn.clientMatch" -}}
 {{- $tls := .Values.tls | default dict }}
 {{- $live := include "cairn.liveCommand" (list . "StatefulSet" (include "cairn.name" .)) }}
+{{- $hasOwnPeerFlag := contains "-peer-cert-allowed-cn" (toJson .Values.extraArgs) }}
+{{- $runsWithSharedIssuer := and $live (or $hasOwnPeerFlag (contains "--peer-cert-allowed-hostname" $live)) }}
 {{- if contains "-client-cert-allowed-" (toJson .Values.extraArgs) }}
 {{- if or $tls.clientMatch $tls.clientNames }}
 {{- fail "extraArgs has a --client-cert-allowed flag: remove it, or leave tls.clientMatch and tls.clientNames empty" }}
@@ -91,8 +94,9 @@ root.{{ include "cairn.name" . }}.{{ .Release.Namespace }}.svc
 extraArgs
 {{- else if $tls.clientMatch }}{{ $tls.clientMatch }}
 {{- else if contains "--client-cert-allowed-hostname" $live }}dnsName
+{{- else if and (include "cairn.sharesIssuer" .) (not $runsWithSharedIssuer) }}
+{{- fail "other applications and releases hold certificates of certManager.issuerRef, so choose the clients. With tls.clientMatch=dnsName, the members accept only this release's root and the SANs in tls.clientNames. `commonName`, the default of the chart 0.4.0, also accepts the root of every other release of that issuer" }}
 {{- else if or $tls.clientNames (contains "--client-cert-allowed-cn" $live) }}commonName
-{{- else if and (include "cairn.sharesIssuer" .) (not $live) }}commonName
 {{- else }}any
 {{- end }}
 {{- end }}
