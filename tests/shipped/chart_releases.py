@@ -136,6 +136,22 @@ def an_extra_flag_leaves_the_retention(release: Release) -> None:
     assert "never compact" in release.apply("--reuse-values --set compaction.retention=0")
 
 
+def extra_variables_and_numbers_give_pods_that_start(release: Release) -> None:
+    retention = {"extraEnv": [{"name": "ETCD_AUTO_COMPACTION_RETENTION", "value": "8h"}]}
+    numbers = ["--quota-backend-bytes", 8589934592, "--ratio", 0.5]
+    values = retention | {"extraArgs": numbers, "restore": {"from": "/backup", "extraArgs": ["--to", 1000000005]}}
+    release.apply_with_job("store-restore", values_file(values))
+    assert not release.flags("--auto-compaction")
+    assert release.flags("")[-4:] == [str(word) for word in numbers]
+    assert release.flags("", "jobs", "store-restore")[-2:] == ["--to", "1000000005"]
+    assert "WARNING" not in release.apply("--reuse-values")
+
+    release.refuses("--reuse-values --set compaction.retention=1h", "has ETCD_AUTO_COMPACTION_RETENTION, but")
+    release.refuses(values_file({"extraEnv": [{"name": "ETCD_MAX_LEARNERS", "value": "1"}]}), "flag --max-learners")
+    backup = {"target": "/backup", "extraEnv": [{"name": "ETCDCTL_ENDPOINTS", "value": "store:2379"}]}
+    release.refuses(values_file({"backup": backup}), "flag --endpoints")
+
+
 def only_an_explicit_value_ends_the_backup(release: Release) -> None:
     release.apply_0_4_0(BACKUP)
     for flags in "--set console=true", "--reuse-values --set backup.target=":
@@ -457,6 +473,7 @@ CHECKS = [
     # This one installs cert-manager's kinds, which the others need.
     the_issuer_is_chosen_once,
     an_extra_flag_leaves_the_retention,
+    extra_variables_and_numbers_give_pods_that_start,
     only_an_explicit_value_ends_the_backup,
     a_template_deletes_no_backup_that_a_release_has_kept,
     a_release_that_began_at_0_3_0_keeps_its_retention,

@@ -73,7 +73,7 @@ startupProbe: {}
 livenessProbe: {}
 # Overrides fields of the members' readiness probe.
 readinessProbe: {}
-# Additional environment variables for the members.
+# Additional environment variables for the members. Helm refuses one that sets a flag which the members also get.
 extraEnv: []
 # Additional volumes for the members.
 extraVolumes: []
@@ -83,8 +83,8 @@ extraVolumeMounts: []
 # Additional flags for each member, such as --quota-backend-bytes=8589934592.
 extraArgs: []
 
-# Auto-compaction. An empty value keeps the release's current setting, unless extraArgs has an --auto-compaction flag. A
-# value that is set here overrides that flag.
+# Auto-compaction. An empty value keeps the release's current setting, unless extraArgs has an --auto-compaction flag, or
+# extraEnv has its variable. A value that is set here overrides that flag.
 compaction:
   # How much history to keep: a duration, or a number of revisions in `revision` mode. 0 disables auto-compaction.
   # Defaults to 1h for a new release.

@@ -7,7 +7,36 @@
 
 {{/* Prints a value as a flag takes it. Helm reads a number in a file as a float, and would print 1e+06. */}}
 {{- define "cairn.text" -}}
-{{- if kindIs "float64" . }}{{ int64 . }}{{ else if not (kindIs "invalid" .) }}{{ . }}{{ end }}
+{{- if and (kindIs "float64" .) (eq . (floor .)) }}{{ int64 . }}{{ else if not (kindIs "invalid" .) }}{{ . }}{{ end }}
+{{- end }}
+
+{{/* Prints the variable of a flag's name, without its prefix. */}}
+{{- define "cairn.variable" -}}
+{{ . | upper | replace "-" "_" }}
+{{- end }}
+
+{{/* Prints "true" if the members' extraEnv sets a flag. The arguments are the root and the flag's name. */}}
+{{- define "cairn.isInExtraEnv" -}}
+{{- $variable := printf "ETCD_%s" (include "cairn.variable" (last .)) }}
+{{- range (first .).Values.extraEnv }}
+{{- if eq .name $variable }}true{{ end }}
+{{- end }}
+{{- end }}
+
+{{/* Fails if a variable sets one of a container's flags, because the program would not start. The arguments are the
+     prefix of its variables, the variables, and the command. */}}
+{{- define "cairn.refuseShadowedVariables" -}}
+{{- $prefix := first . }}
+{{- $variables := index . 1 }}
+{{- range last . }}
+{{- $flag := regexFind "^--?[a-z][^=]*" . }}
+{{- $variable := printf "%s_%s" $prefix (include "cairn.variable" (trimAll "-" $flag)) }}
+{{- range $variables }}
+{{- if eq .name $variable }}
+{{- fail (printf "extraEnv has %s, but the pod also gets the flag %s, so it could not start. Remove the variable. To override a flag of the chart, use extraArgs" $variable $flag) }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- end }}
 
 {{/* Prints the last value of a flag, or nothing. The arguments are a command line as one string, and the flag's name. */}}
@@ -27,16 +56,18 @@
 {{- end }}
 
 {{/* Prints `extraArgs` and then a group of retention flags, as {"args": [...]}. Each of `flags` has a name, a value and a
-     default. A default is only for a new workload: in one that runs, it would delete what its owner has kept so far. */}}
+     default, and may have `isInEnv`. A default is only for a new workload: in one that runs, it would delete what its
+     owner has kept so far. */}}
 {{- define "cairn.withRetention" -}}
-{{- $args := toStrings (.extraArgs | default list) }}
+{{- $args := list }}
+{{- range .extraArgs }}{{ $args = append $args (include "cairn.text" .) }}{{ end }}
 {{- $isInExtraArgs := false }}
 {{- range .flags }}
 {{- if include "cairn.flagValue" (list (join " " $args) .name) }}{{ $isInExtraArgs = true }}{{ end }}
 {{- end }}
 {{- range .flags }}
 {{- $value := include "cairn.text" .value }}
-{{- if not (or $value $isInExtraArgs) }}
+{{- if not (or $value $isInExtraArgs .isInEnv) }}
 {{- $value = empty $.live | ternary .default (include "cairn.flagValue" (list $.live .name)) }}
 {{- end }}
 {{- if $value }}{{ $args = append $args (printf "--%s=%s" .name $value) }}{{ end }}
@@ -48,12 +79,13 @@
 {{- $compaction := .Values.compaction | default dict }}
 {{- $mode := dict "name" "auto-compaction-mode" "value" $compaction.mode "default" "" }}
 {{- $retention := dict "name" "auto-compaction-retention" "value" $compaction.retention "default" "1h" }}
+{{- range list $mode $retention }}{{ $_ := set . "isInEnv" (include "cairn.isInExtraEnv" (list $ .name)) }}{{ end }}
 {{- $live := include "cairn.liveCommand" (list . "StatefulSet" (include "cairn.name" .)) }}
 {{- $json := include "cairn.withRetention" (dict "flags" (list $mode $retention) "extraArgs" .Values.extraArgs "live" $live) }}
 {{- $line := join " " (fromJson $json).args }}
 {{- $countsRevisions := eq (include "cairn.flagValue" (list $line $mode.name)) "revision" }}
 {{- $isNumber := regexMatch "^[0-9]+$" (include "cairn.flagValue" (list $line $retention.name)) }}
-{{- if and (or $mode.value $retention.value) $countsRevisions (not $isNumber) }}
+{{- if and (or $mode.value $retention.value) $countsRevisions (not $isNumber) (not $retention.isInEnv) }}
 {{- fail "the compaction mode is `revision`: set compaction.retention to a number of revisions, or compaction.mode to `periodic`" }}
 {{- end }}
 {{- $json }}

@@ -63,7 +63,7 @@ spec:
         {{- end }}
         {{- if (.Values.auth).enabled }}
         - --enable-auth
-        {{- else if and (kindIs "bool" (.Values.auth).enabled) (not (contains "ETCD_ENABLE_AUTH" (toJson .Values.extraEnv))) }}
+        {{- else if and (kindIs "bool" (.Values.auth).enabled) (not (include "cairn.isInExtraEnv" (list . "enable-auth"))) }}
         # Without this flag, the member that bootstraps a cluster enables authentication.
         - --enable-auth=false
         {{- end }}

@@ -5,6 +5,8 @@
 {{- end }}
 {{- if include "cairn.hasBackup" . }}
 {{- $labels := include "cairn.labels" (list . "cairn-backup") }}
+{{- $clientFlags := list "--endpoints" "--cacert" "--cert" "--key" }}
+{{- include "cairn.refuseShadowedVariables" (list "ETCDCTL" .Values.backup.extraEnv $clientFlags) }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:

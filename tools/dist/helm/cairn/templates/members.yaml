@@ -9,6 +9,8 @@
 {{- if eq (dig "whenScaled" "" (.Values.storage.retentionPolicy | default dict)) "Delete" }}
 {{- fail "storage.retentionPolicy.whenScaled=Delete would also delete the volume of a member that could not leave its cluster, and with it the quorum. Remove that value, and delete surplus PVCs after a scale-down" }}
 {{- end }}
+{{- $container := first (include "cairn.memberPod" . | fromYaml).spec.containers }}
+{{- include "cairn.refuseShadowedVariables" (list "ETCD" .Values.extraEnv $container.command) }}
 {{- /* Under another name the members would get new volumes, and start an empty cluster. */}}
 {{- if and .Release.IsUpgrade (not (lookup "apps/v1" "StatefulSet" .Release.Namespace $name)) }}
 {{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}

@@ -80,7 +80,7 @@ spec:
             - --identity-file=/etc/cairn/identity/key.txt
             {{- end }}
             {{- range .Values.restore.extraArgs }}
-            - {{ quote . }}
+            - {{ include "cairn.text" . | quote }}
             {{- end }}
           volumeMounts:
             - { name: data, mountPath: /var/lib/cairn }
