@@ -126,7 +126,7 @@ def values_file(values: Any) -> str:
 
 def an_extra_flag_leaves_the_retention(release: Release) -> None:
     flags = f"{BACKUP} --set 'extraArgs={{--quota-backend-bytes=1000000000}},backup.extraArgs={{--interval=3s}}'"
-    assert "WARNING" not in release.apply(flags)
+    assert "WARNING" not in release.apply(f"{flags} --set backup.unencrypted=true")
     assert release.retention() == ["--auto-compaction-retention=1h", "--keep-for=7d", "--keep=30"]
     release.refuses("--reuse-values --set compaction.mode=revision", "a number of revisions")
     values = {"compaction": {"mode": "revision", "retention": 1_000_000}, "backup": {"keep": 0}}
@@ -150,6 +150,23 @@ def extra_variables_and_numbers_give_pods_that_start(release: Release) -> None:
     release.refuses(values_file({"extraEnv": [{"name": "ETCD_MAX_LEARNERS", "value": "1"}]}), "flag --max-learners")
     backup = {"target": "/backup", "extraEnv": [{"name": "ETCDCTL_ENDPOINTS", "value": "store:2379"}]}
     release.refuses(values_file({"backup": backup}), "flag --endpoints")
+
+
+def a_new_backup_needs_a_choice_of_encryption(release: Release) -> None:
+    def encryption() -> list[str]:
+        flags = release.flags("--", "deployments", "store-backup")
+        return [flag for flag in flags if flag.startswith(("--recipient", "--unencrypted"))]
+
+    assert "does not start if its target is empty" in release.another().apply(BACKUP)
+    release.apply_0_4_0(BACKUP)
+    assert "WARNING" not in release.apply("--reuse-values") and not encryption(), "a running backup continues"
+    new = "--reuse-values --set backup.target=s3://bucket/new"
+    release.refuses(new, "needs a choice of encryption")
+    release.apply(f"{new},backup.unencrypted=true")
+    assert encryption() == ["--unencrypted"]
+    release.refuses(f"{new} --set 'backup.recipients={{age1a}}'", "exclude each other")
+    release.apply(f"{new} --set 'backup.recipients={{age1a,age1b}},backup.unencrypted=false'")
+    assert encryption() == ["--recipient=age1a", "--recipient=age1b"]
 
 
 def only_an_explicit_value_ends_the_backup(release: Release) -> None:
@@ -474,6 +491,7 @@ CHECKS = [
     the_issuer_is_chosen_once,
     an_extra_flag_leaves_the_retention,
     extra_variables_and_numbers_give_pods_that_start,
+    a_new_backup_needs_a_choice_of_encryption,
     only_an_explicit_value_ends_the_backup,
     a_template_deletes_no_backup_that_a_release_has_kept,
     a_release_that_began_at_0_3_0_keeps_its_retention,

@@ -335,7 +335,8 @@ def backup_and_restore() -> None:
         eventually("the first upload", lambda: "Line" in sh(f"{S3_CLIENT} backup list s3://backups/plain", None))
         run(steps.take("kubectl exec"), {"BUCKET/PREFIX": "backups/plain"})
 
-    release.upgrade(f"--set backup.target=s3://backups/secret --set 'backup.extraArgs={{--recipient={RECIPIENT}}}'")
+    encryption = f"backup.unencrypted=false,backup.recipients={{{RECIPIENT}}}"
+    release.upgrade(f"--set 'backup.target=s3://backups/secret,{encryption}'")
     good = release.revision()
     console = fetch("statefulset store")["spec"]["template"]["spec"]["containers"][0]["command"].count(
         "--enable-console"

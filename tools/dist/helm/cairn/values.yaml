@@ -148,13 +148,18 @@ backup:
   # Enables continuous backup to this location, such as s3://BUCKET/PREFIX. `none` ends a running backup. Helm refuses
   # an upgrade that would end it because this value is empty.
   target: ""
+  # The age public keys that the backup is encrypted to, such as [age1...]. A backup to an empty S3 target needs either
+  # these or `unencrypted`.
+  recipients: []
+  # Stores all values and password hashes in the clear, also in a target that was encrypted so far.
+  unencrypted: false
   # The window for point-in-time restore. Defaults to 7d for a new backup. An empty keepFor or keep leaves the current
   # retention unchanged, unless backup.extraArgs has --keep-for or --keep.
   keepFor: ""
   # The number of days for which one base backup per day is kept before the keepFor window. Defaults to 30 for a new
   # backup. If both keepFor and keep are 0, nothing is deleted.
   keep: ""
-  # A list of additional flags for `cairnctl backup`, such as --recipient=age1... If this is set, `helm template`
+  # A list of additional flags for `cairnctl backup`, such as --interval=3s. If this is set, `helm template`
   # applies no default retention, because it cannot see whether a running backup keeps everything.
   extraArgs: null
   # Additional environment variables for the backup pod.

@@ -101,6 +101,20 @@
 {{- include "cairn.withRetention" (dict "flags" (list $keepFor $keep) "extraArgs" .Values.backup.extraArgs "live" $live) }}
 {{- end }}
 
+{{/* Prints "true" if a backup to a new S3 target has neither a recipient nor the choice to do without. It cannot begin in
+     an empty target. */}}
+{{- define "cairn.lacksEncryptionChoice" -}}
+{{- $backup := .Values.backup }}
+{{- $live := include "cairn.liveCommand" (list . "Deployment" (printf "%s-backup" (include "cairn.name" .))) }}
+{{- $isNew := and (hasPrefix "s3://" (toString $backup.target)) (not (has $backup.target (splitList " " $live))) }}
+{{- $hasFlag := regexMatch "--(recipient|unencrypted)" (toJson $backup.extraArgs) }}
+{{- if and $isNew (not (or $backup.recipients $backup.unencrypted $hasFlag)) }}true{{ end }}
+{{- end }}
+
+{{- define "cairn.encryptionAdvice" -}}
+Set backup.recipients to an age public key, or backup.unencrypted=true to store all values and password hashes in the clear
+{{- end }}
+
 {{/* Prints "true" if other applications may hold certificates of the release's CA. */}}
 {{- define "cairn.sharesIssuer" -}}
 {{- if and (eq (include "cairn.issuer" .) "cert-manager") .Values.certManager.issuerRef }}true{{ end }}

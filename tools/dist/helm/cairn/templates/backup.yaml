@@ -5,6 +5,13 @@
 {{- end }}
 {{- if include "cairn.hasBackup" . }}
 {{- $labels := include "cairn.labels" (list . "cairn-backup") }}
+{{- if and .Values.backup.recipients .Values.backup.unencrypted }}
+{{- fail "backup.recipients and backup.unencrypted exclude each other" }}
+{{- end }}
+{{- /* This upgrade could replace a backup that works by one that does not start. */}}
+{{- if and (include "cairn.lacksEncryptionChoice" .) (lookup "apps/v1" "StatefulSet" .Release.Namespace (include "cairn.name" .)) }}
+{{- fail (printf "a backup to a new S3 target needs a choice of encryption. %s" (include "cairn.encryptionAdvice" .)) }}
+{{- end }}
 {{- $clientFlags := list "--endpoints" "--cacert" "--cert" "--key" }}
 {{- include "cairn.refuseShadowedVariables" (list "ETCDCTL" .Values.backup.extraEnv $clientFlags) }}
 apiVersion: apps/v1
@@ -39,6 +46,12 @@ spec:
             - --cacert=/etc/cairn/root/ca.crt
             - --cert=/etc/cairn/root/tls.crt
             - --key=/etc/cairn/root/tls.key
+            {{- range .Values.backup.recipients }}
+            - {{ printf "--recipient=%s" . | quote }}
+            {{- end }}
+            {{- if .Values.backup.unencrypted }}
+            - --unencrypted
+            {{- end }}
             {{- range (include "cairn.backupArgs" . | fromJson).args }}
             - {{ quote . }}
             {{- end }}
