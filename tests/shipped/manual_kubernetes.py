@@ -96,7 +96,8 @@ def install() -> None:
     assert not accepts(release, 2379, "stranger") and not accepts(release, 2380, "stranger")
     with section("kubernetes.md#save-a-snapshot") as steps:
         keys = list(release.writer.acknowledged)
-        run(steps.take("kubectl exec"))
+        run(steps.take("(umask"))
+    assert Path("snapshot.db").stat().st_mode & 0o077 == 0
     assert json.loads(sh("cairnctl snapshot status snapshot.db --write-out=json"))["totalKey"] >= len(keys)
 
 
