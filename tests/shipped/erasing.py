@@ -67,7 +67,7 @@ revision = json.loads(sh(f"{CAIRNCTL} get / -w json"))["header"]["revision"]
 sh(f"{CAIRNCTL} compact --physical {revision}; {CAIRNCTL} defrag")
 compacted = count_passwords("compacted")
 server.thread.start()
-says(f"{CAIRNCTL} defrag --erase --cluster", "are erased")
+says(f"{CAIRNCTL} defrag --erase --cluster --through={revision}", "are erased")
 server.end_load()
 erased = count_passwords("erased")
 print(f"seed {SEED}: of {SECRETS} passwords, {compacted} outlive compaction and defrag, and {erased} the erasure")

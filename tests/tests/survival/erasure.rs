@@ -51,7 +51,7 @@ async fn an_erasure_succeeds_only_once_no_file_of_any_member_has_the_value() {
             attempt(&tools::cairnctl(), &["--endpoints", &members[0].url(), "defrag", "--erase", flag]);
         assert!(found == code && format!("{out}{errors}").contains(says), "{found}: {out}{errors}");
     };
-    erase("--cluster", 1, "the history still has every value");
+    erase("--cluster", 1, "the history still has deleted or replaced values");
     compact(&members[1].client().await).await;
     erase("--cluster=false", 1, "Not erased: member ");
     assert!(!has_password(&members[0].data_dir()) && has_password(&members[1].data_dir()));
@@ -70,6 +70,32 @@ async fn an_erasure_succeeds_only_once_no_file_of_any_member_has_the_value() {
         assert_objects(member, OBJECTS).await;
     }
     assert_equal_hashes(&members).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_erasure_fails_while_the_history_has_an_old_value_up_to_the_named_revision() {
+    let member = Server::start(Program::cairn()).await;
+    let ctl = |line: &str, code, says: &str| {
+        let url = member.url();
+        let words = Vec::from_iter(["--endpoints", &url].into_iter().chain(line.split(' ')));
+        let (found, out, errors) = attempt(&tools::cairnctl(), &words);
+        assert!(found == code && format!("{out}{errors}").contains(says), "{line}: {found}: {out}{errors}");
+    };
+    for line in ["put other 1", "compact 2", &format!("put secret {PASSWORD}"), "del secret"] {
+        ctl(line, 0, "");
+    }
+    ctl("defrag --erase", 1, "cairnctl compact 4");
+    ctl("defrag --erase --through=4", 1, "the first from revision 4");
+    ctl("defrag --erase --through=5", 1, "up to the current one, 4");
+
+    ctl("compact 4", 0, "");
+    ctl("put new 1", 0, "");
+    ctl("defrag --erase", 0, "up to revision 5 are erased");
+    assert!(!has_password(&member.data_dir()));
+
+    ctl("put other 2", 0, "");
+    ctl("defrag --erase", 1, "the first from revision 6");
+    ctl("defrag --erase --through=4", 0, "up to revision 4 are erased");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,15 +2,18 @@
 //! `defrag --erase`: removes every trace of compacted values from the files of the members.
 //!
 //! Owns      the account of which members are erased, and of the copies that are left.
-//! Holds     the exit code is 0 only if every member of the cluster has reported an erasure and no copy.
+//! Holds     1. the exit code is 0 only if every member of the cluster has reported an erasure and no copy;
+//!           2. no member is erased while the history has an old value that the operator expects to be gone.
 //! Never     compacts, or deletes a copy.
 
 use super::{Invocation, endpoint::selected_endpoints};
 use crate::{
     connect::{Client, Connector, Endpoint},
     failure::{Failure, Outcome},
-    flags::{FlagSpec, switch},
+    flags::{FlagSpec, number, switch},
+    pairs::everything,
     print,
+    source::{ChangeWatcher, compaction_between},
     text::duration,
 };
 use cairn_insight::{EraseRequest, EraseResponse};
@@ -19,15 +22,27 @@ use std::time::{Duration, Instant};
 use tonic::{Code, Response, Status};
 
 const PROBE_EVERY: Duration = Duration::from_secs(5);
+/// How many bytes of the history are read at a time.
+const CHANGES_BYTES: usize = 1 << 20;
 
 pub(crate) const ERASE: FlagSpec =
     switch("erase", "also remove every trace of compacted values from the members' files");
+pub(crate) const THROUGH: FlagSpec = number(
+    "through",
+    "0",
+    "with --erase, the last revision whose deleted or replaced values must go; 0 is the current one",
+);
 
 pub(super) async fn erase(call: Invocation) -> Outcome {
+    if !call.values.switch(ERASE.name) {
+        return Err(Failure::usage("--through needs --erase"));
+    }
     if call.values.is_set("data-dir") {
         return Err(Failure::usage("--erase needs running members: leave out --data-dir"));
     }
     let (connector, endpoints) = selected_endpoints(&call).await?;
+    let client = connector.connect().await?;
+    let history = check_history(&client, call.values.number(THROUGH.name)).await?;
     let mut reports = Vec::new();
     for endpoint in &endpoints {
         let since = Instant::now();
@@ -66,19 +81,59 @@ pub(super) async fn erase(call: Invocation) -> Outcome {
             "the erasure is incomplete: the copies named above may still have the values",
         ));
     }
-    print_result(&reports)
+    print_result(history)
 }
 
-fn print_result(reports: &[EraseResponse]) -> Outcome {
-    let compacted = reports.iter().map(|report| report.compact_revision).min().unwrap_or_default();
-    let revision = reports.iter().map(|report| report.revision).max().unwrap_or_default();
-    if compacted <= 0 {
+/// How far the history is free of deleted and replaced values.
+#[derive(Clone, Copy)]
+struct CheckedHistory {
+    clean_through: i64,
+    revision: i64,
+}
+
+/// Refuses if a value that was deleted or replaced up to revision `through` can still be read at an old revision.
+async fn check_history(client: &Client, through: i64) -> Outcome<CheckedHistory> {
+    let key = everything(0).key;
+    let revision = client.read_at(&key, 0).await?.revision;
+    if !(0..=revision).contains(&through) {
+        return Err(Failure::error(format!("--through needs a revision up to the current one, {revision}")));
+    }
+    let through = if through == 0 { revision } else { through };
+    let compacted = compaction_between(client, &key, 1, revision).await?.unwrap_or(1);
+    if let Some(first) = find_superseding_change(client, compacted, through).await? {
         return Err(Failure::error(format!(
-            "the history still has every value: run `cairnctl compact {revision}`, and then this command again"
+            "the history still has deleted or replaced values, the first from revision {first}, so nothing was \
+             erased. Run:\n  \
+             cairnctl compact {through}\n  \
+             cairnctl defrag --erase --cluster --through={through}\n\
+             To keep the later history, give both commands the revision of your delete instead."
         )));
     }
-    print::line(format!("Values that were deleted or replaced up to revision {compacted} are erased."))?;
-    if revision > compacted {
+    Ok(CheckedHistory { clean_through: through.max(compacted), revision })
+}
+
+/// Returns the first revision after `compacted`, and up to `through`, that has deleted or replaced a value.
+async fn find_superseding_change(client: &Client, compacted: i64, through: i64) -> Outcome<Option<i64>> {
+    if through <= compacted {
+        return Ok(None);
+    }
+    let mut watcher = ChangeWatcher::after(client, everything(compacted)).await?;
+    let mut reached = compacted;
+    while reached < through {
+        for change in watcher.next(CHANGES_BYTES).await? {
+            reached = change.kv.mod_revision;
+            let supersedes = change.delete || change.kv.version > 1;
+            if supersedes && reached <= through {
+                return Ok(Some(reached));
+            }
+        }
+    }
+    Ok(None)
+}
+
+fn print_result(CheckedHistory { clean_through, revision }: CheckedHistory) -> Outcome {
+    print::line(format!("Values that were deleted or replaced up to revision {clean_through} are erased."))?;
+    if revision > clean_through {
         print::line(format!("The history up to revision {revision} keeps later ones until a compaction."))?;
     }
     Ok(())

@@ -269,9 +269,15 @@ const COMMANDS: &[CommandSpec] = &[
         name: "defrag",
         arguments: "",
         about: "Defragments the storage of the etcd members with given endpoints",
-        flags: &[endpoint::CLUSTER[0], erase::ERASE.own(), offline::DATA_DIR.own(), offline::TIMEOUT.own()],
+        flags: &[
+            endpoint::CLUSTER[0],
+            erase::ERASE.own(),
+            erase::THROUGH.own(),
+            offline::DATA_DIR.own(),
+            offline::TIMEOUT.own(),
+        ],
         run: CommandAction::Leaf(|call| {
-            if call.values.switch("erase") {
+            if call.values.switch("erase") || call.values.is_set(erase::THROUGH.name) {
                 Box::pin(erase::erase(call))
             } else if call.values.is_set("data-dir") {
                 Box::pin(offline::defrag(call))
