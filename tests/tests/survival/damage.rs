@@ -341,7 +341,7 @@ async fn a_copy_that_lacks_acknowledged_writes_waits_for_a_peer_that_has_them() 
     wipe_wal_from(&members[0], OBJECTS - 2);
     make_a_copy(&members[0]);
     let (code, _, warning) = attempt(&tools::engine(), &["check", text(&members[0].data_dir())]);
-    assert!(code == 0 && warning.contains("is a copy, and lacks writes"), "{warning}");
+    assert!(code == 2 && warning.contains("is a copy, and lacks writes"), "{warning}");
     let (copy, new) = (members[0].data_dir(), tempfile::tempdir().expect("a directory"));
     let to = new.path().join("new");
     for command in [&["defrag"][..], &["surgery", "rebuild-space-map", "--i-accept-data-loss"]] {

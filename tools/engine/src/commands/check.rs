@@ -3,10 +3,12 @@
 //!
 //! Owns      the order of the checks, and their report.
 //! Holds     1. nothing is printed before a pass is over, because a pass that the member overtakes begins again;
-//!           2. a store is only reported as intact if every requested check was made.
+//!           2. a store is only reported as intact if every requested check was made;
+//!           3. the exit code is 0 only if the files have all data of their member or embedded store.
 //! Never     repairs.
 
 use cairn_engine::inspect::{Findings, Store, with_store};
+use cairn_engine::wal::LogSurvey;
 use cairn_engine::{Corruption, DICTIONARIES, Error};
 use cairn_mvcc::{ContentCheck, InspectedStore, SCHEMA};
 use cairn_takeover::is_witness_store;
@@ -52,6 +54,9 @@ pub(crate) struct CheckReport {
     /// How many of them are in the WAL.
     #[serde(skip)]
     log_damages: u64,
+    /// What the files lack, apart from any damage.
+    #[serde(skip)]
+    missing: Option<MissingData>,
     pub verdict: &'static str,
 }
 
@@ -59,8 +64,19 @@ impl CheckReport {
     /// Returns true if there is damage, and a member starts with all its data in spite of it.
     pub(crate) fn is_harmless(&self) -> bool {
         let harmless = self.damage.iter().filter(|found| found.harmless).count() as u64;
-        harmless > 0 && harmless == self.damages && self.log.is_some()
+        harmless > 0 && harmless == self.damages && self.log.is_some() && self.missing.is_none()
     }
+}
+
+/// Data that intact files can lack.
+#[derive(Debug, thiserror::Error)]
+enum MissingData {
+    #[error("there is no WAL, which has the newest writes: say where it is with --wal-dir")]
+    Wal,
+    #[error("this copy lacks writes, because its original had entries up to {last_index}")]
+    EndOfWal { last_index: u64 },
+    #[error("the takeover is unfinished, so this store is empty: keep etcd's files")]
+    EtcdData,
 }
 
 #[derive(Serialize)]
@@ -97,13 +113,34 @@ const TREE_COLUMNS: &[Column] =
     &[left("TREE"), right("ENTRIES"), right("PAGES"), right("FILL"), left("STATE")];
 
 pub(crate) fn run(args: &cli::CheckArgs, output: &mut Output) -> Outcome {
-    let report = examine(&MemberPaths::find_readable(&args.place)?, args.deep)?;
+    let paths = MemberPaths::find_readable(&args.place)?;
+    let mut report = examine(&paths, args.deep)?;
+    report.missing = find_missing_data(&paths, &report);
+    if report.missing.is_some() && report.damages == 0 {
+        report.verdict = "incomplete";
+    }
     if output.json {
         output.json(&report)?;
     } else {
         print(&report, args, output)?;
     }
-    Ok(Soundness::from_damages(report.damages))
+    match report.missing {
+        Some(missing) if report.damages == 0 => Err(Failure::Unable(missing.to_string())),
+        _ => Ok(Soundness::from_damages(report.damages)),
+    }
+}
+
+fn find_missing_data(paths: &MemberPaths, report: &CheckReport) -> Option<MissingData> {
+    if report.takeover_unfinished {
+        return Some(MissingData::EtcdData);
+    }
+    let Some(log) = &paths.log else {
+        // A backup may end at its checkpoint, and a program with trees of its own needs no WAL.
+        let needs_wal = paths.backup.is_none() && paths.kind() != Some(StoreKind::OwnTrees);
+        return needs_wal.then_some(MissingData::Wal);
+    };
+    let lost = LogSurvey::lost_end_of_copy(&*paths.vfs, log)?;
+    Some(MissingData::EndOfWal { last_index: lost.last_index })
 }
 
 /// A program's own trees can be read only if they happen to have the shape of a member's. Otherwise they look damaged.
@@ -199,6 +236,7 @@ fn pass(store: &Store, deep: bool) -> Result<CheckReport, Error> {
         damage,
         damages: findings.count,
         log_damages: 0,
+        missing: None,
         verdict: "",
     })
 }
@@ -308,14 +346,15 @@ fn print(report: &CheckReport, args: &cli::CheckArgs, output: &mut Output) -> Ou
     }
     match (report.log_state, &report.log) {
         (_, Some(log)) => log.facts(&mut facts),
-        ("none", None) => facts.add("log", "none found: say where it is with --wal-dir"),
+        ("none", None) => facts.add("log", "none found"),
         (state, None) => facts.add("log", state),
     }
     facts.print(output)?;
     output.line("")?;
     damage::print(output, &report.damage, report.damages)?;
-    if report.takeover_unfinished {
-        output.line("the takeover is unfinished, so this store is empty: keep etcd's files")?;
+    // Without damage, the command fails with this sentence.
+    if let Some(missing) = report.missing.as_ref().filter(|_| report.damages > 0) {
+        output.line(&missing.to_string())?;
     }
     if report.is_harmless() {
         output.line("no data is lost, and a member starts on these files: check the disk")?;
@@ -327,6 +366,7 @@ fn print(report: &CheckReport, args: &cli::CheckArgs, output: &mut Output) -> Ou
         _ => format!("the WAL and in {about}"),
     };
     let (paint, verdict) = match report.damages {
+        0 if report.missing.is_some() => (TextStyle::Bad, format!("incomplete: {about}")),
         0 => (TextStyle::Good, format!("sound: {about}")),
         n => (TextStyle::Bad, format!("damaged: {} in {places}", counted(n, "damage"))),
     };

@@ -51,11 +51,13 @@ fn an_empty_store_is_sound_too() {
 }
 
 #[test]
-fn the_log_may_be_elsewhere_or_missing() {
+fn a_store_is_sound_only_with_its_log_which_may_be_elsewhere() {
     let temp = World::sample().stop();
     std::fs::rename(temp.path().join("store/member/wal"), temp.path().join("log")).expect("moves");
-    let out = engine(temp.path(), &["check", "store"]).with(0);
-    assert!(out.contains("none found: say where it is with --wal-dir"), "{out}");
+    let ran = engine(temp.path(), &["check", "store"]);
+    assert!(ran.code == 2 && ran.err.contains("say where it is with --wal-dir"), "{}", ran.err);
+    assert!(ran.out.contains("incomplete: checkpoint"), "{}", ran.out);
+    assert_eq!(json(&engine(temp.path(), &["check", "--json", "store"]).out)[0]["verdict"], "incomplete");
     let out = engine(temp.path(), &["check", "store", "--wal-dir", "log"]).with(0);
     assert!(out.contains("2 not in the checkpoint yet"), "{out}");
 }
@@ -89,7 +91,7 @@ fn the_empty_store_of_an_unfinished_takeover_is_not_taken_for_a_members_data() {
     for words in [&["backup", "witness", "file"][..], &["export", "witness"], &salvage] {
         assert_refused(words);
     }
-    assert!(engine(temp.path(), &["check", "witness"]).out.contains("the takeover is unfinished"));
+    assert_refused(&["check", "witness"]);
 
     // A witness sets this store aside while it fetches that of a peer. `recover` finds its files as `salvage` does.
     std::fs::rename(member.join("engine.db"), member.join("engine.db.damaged")).expect("ours");
