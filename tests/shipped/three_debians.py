@@ -51,6 +51,8 @@ with contextlib.ExitStack() as stack:
     took_s = time.monotonic() - began
     print(f"score: three-voters-s {took_s:.1f} <=60 {'ok' if took_s <= 60 else 'miss'}")
     assert "The cluster has 3 voters, and outlives 1 failure." in said
+    assert "cairn1-" not in said and "`sudo cairn token`" in said
+    says(machines[2]("cairn token --list"), "This member has no tokens.")
 
     for inside in machines:
         sh(inside("systemctl restart cairn; systemctl is-enabled cairn"))

@@ -2,7 +2,8 @@
 //! What `cairn init`, `join` and `token` leave for the operator.
 //!
 //! Owns      the context of `cairnctl`, the summary of the cluster, and the join command for the next machine.
-//! Holds     a token goes to the standard output, and nowhere else.
+//! Holds     1. a token goes to the standard output, and nowhere else;
+//!           2. once the cluster survives a failure, only `cairn token` creates one.
 //! Never     writes the file of contexts itself: `cairnctl` does.
 
 use super::{
@@ -14,7 +15,7 @@ use super::{
     service::{MemberService, output},
     source::cairnctl,
 };
-use cairn_common::text::{counted, span};
+use cairn_common::text::{counted, shell_word, span};
 use cairn_host::security::pki::{PkiDir, host_and_port};
 use cairn_proto::etcdserverpb as pb;
 use serde_json::{Value, json};
@@ -22,6 +23,8 @@ use std::{io, time::Duration};
 
 /// A token that lasts longer gets a warning.
 const TOKEN_TTL_ADVISED: Duration = Duration::from_secs(24 * 3600);
+/// The number of voters from which a cluster survives a failure.
+const VOTERS_ADVISED: usize = 3;
 
 /// Returns the join instructions for the next machine, and the same as JSON.
 fn invitation(machine: &Machine, flags: &MachineFlags) -> Result<(String, Value), SetupError> {
@@ -37,12 +40,16 @@ fn invitation(machine: &Machine, flags: &MachineFlags) -> Result<(String, Value)
     } else {
         host_and_port(&member.host, member.peer_port)
     };
-    let sudo = if matches!(machine.service, MemberService::Systemd) { "sudo " } else { "" };
+    let sudo = sudo_prefix(machine);
     let ttl = span(flags.token_ttl.as_secs_f64() * 1000.0);
     let words = format!(
         "To add a machine, run this there within {ttl}. It works once:\n\n  {sudo}cairn join {address} --token {token}"
     );
     Ok((words, json!({"address": address, "token": token, "id": id, "ttl_s": flags.token_ttl.as_secs()})))
+}
+
+fn sudo_prefix(machine: &Machine) -> &'static str {
+    if matches!(machine.service, MemberService::Systemd) { "sudo " } else { "" }
 }
 
 pub(crate) fn print_token(machine: &Machine, flags: &MachineFlags) -> Result<(), SetupError> {
@@ -68,7 +75,14 @@ pub(super) fn print(
     let context = leave_context(&context, &endpoints, &machine.pki).map(|()| context);
     let context =
         context.inspect_err(|error| eprintln!("Warning: cannot leave a context for cairnctl: {error}")).ok();
-    let (words, join) = invitation(machine, flags)?;
+    // A token gives access to the CA's key, and a script's log would keep one that nobody uses.
+    let (words, join) = if voters < VOTERS_ADVISED {
+        invitation(machine, flags)?
+    } else {
+        let dir = flags.dir.as_ref().map(|dir| format!(" --dir={}", shell_word(&dir.to_string_lossy())));
+        let command = format!("{}cairn token{}", sudo_prefix(machine), dir.unwrap_or_default());
+        (format!("To add another machine, get its join command with `{command}`."), Value::Null)
+    };
     if flags.json {
         let name = &member.name;
         let url = member.client_url();
