@@ -170,6 +170,8 @@ def swap_in_place(replicas: int, down: int) -> None:
     rollout = Rollout(replicas, "OrderedReady", STRICT_PROBE)
     dead, running = rollout.names[:down], rollout.names[down:]
     kubelet.down.update(dead)
+    # This stands for a variable of the pod template, which etcd ignores.
+    kubelet.programs["cairn"] = f"env ETCD_TAKE_OVER_WITHOUT={','.join(dead)} {CAIRN}"
     until("the failure", lambda: rollout.ready_with("etcd") == running)
     for name in running:
         api("PATCH", f"{PODS}/{name}", NEW_IMAGE)

@@ -69,6 +69,16 @@ impl Takeover {
             .or_else(|| survey.comparison_obstacle())
             .or_else(|| survey.accusation_obstacle(self.member_id))
             .or_else(|| self.forwarder.obstacle(self.member_id))
+            .or_else(|| self.voter_obstacle(&survey))
+    }
+
+    /// Names the silent voters once the others are a quorum. Before that, giving them up would not help.
+    fn voter_obstacle(&self, survey: &ClusterSurvey) -> Option<String> {
+        let is_up = |member: &pb::Member| member.id == self.member_id || survey.is_up(member);
+        if !survey.is_complete(self.member_id) || survey.spare_voters(is_up) < 0 {
+            return None;
+        }
+        self.check_all_voters_heard(survey).err().map(|unheard| unheard.to_string())
     }
 
     /// With an even number of voters, or a dead one, etcd loses its quorum one swap before Cairn has one.

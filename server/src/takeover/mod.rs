@@ -76,6 +76,8 @@ pub(crate) struct Takeover {
     options: MemberOptions,
     member_id: u64,
     cluster_id: u64,
+    /// The names in `--take-over-without`.
+    abandoned_voters: Vec<String>,
     /// They are closed once no member can need them.
     files: Mutex<Option<Arc<EtcdFiles>>>,
     /// `None` until the directory is sealed. The seal is written under `writing`.
@@ -189,6 +191,7 @@ impl Takeover {
             },
             member_id,
             cluster_id,
+            abandoned_voters: options.flags.take_over_without.clone(),
             files: Mutex::new(files.map(Arc::new)),
             record: watch::Sender::new(record),
             writing: tokio::sync::Mutex::default(),

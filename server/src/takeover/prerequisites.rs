@@ -33,6 +33,16 @@ const INTERVAL: Duration = Duration::from_secs(1);
 )]
 pub(crate) struct DisputedVoters(Vec<String>);
 
+/// The names of the voters that have never answered.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the takeover waits for {}, which may have writes that the other members have skipped: start etcd or Cairn there, \
+     or accept the loss of such writes by starting the other members with --take-over-without={}",
+    .0.join(" and "),
+    .0.join(",")
+)]
+pub(super) struct UnheardVoters(Vec<String>);
+
 /// etcd accepts weaker keys than Cairn does.
 pub(crate) fn check_token_keys(options: &DaemonOptions) -> Result<(), StartError> {
     if let TokenKind::Jwt(keys) = &options.auth.tokens {
@@ -76,6 +86,15 @@ impl Takeover {
             member.map_or_else(|| MemberId(*id).to_string(), name_of)
         };
         if disputed.is_empty() { Ok(()) } else { Err(DisputedVoters(disputed.iter().map(name).collect())) }
+    }
+
+    /// A silent voter may be the only one that shows a divergence of the others, and no wait is long enough to prove
+    /// that it stays down. After the seal, a proposer has already made this check.
+    pub(super) fn check_all_voters_heard(&self, survey: &ClusterSurvey) -> Result<(), UnheardVoters> {
+        let unheard = survey.voters().filter(|voter| voter.id != self.member_id && !survey.was_heard(voter));
+        let names = Vec::from_iter(unheard.map(name_of));
+        let are_abandoned = names.iter().all(|name| self.abandoned_voters.contains(name));
+        if are_abandoned || self.is_sealed() { Ok(()) } else { Err(UnheardVoters(names)) }
     }
 
     /// A disk may fill up while this member waits for the next swap.

@@ -3,7 +3,8 @@
 //!
 //! Owns      when this member begins a ballot, and the rounds of one.
 //! Holds     1. it seals no member before it has just seen a quorum of swapped ones, and has compared each with itself;
-//!           2. a round ends with the first quorum, so an unresponsive member delays nothing.
+//!           2. before its seal, it begins no ballot while a voter has never answered;
+//!           3. a round ends with the first quorum, so an unresponsive member delays nothing.
 //! Never     chooses the origin: `cairn_takeover::agreement` does.
 
 use super::{
@@ -23,9 +24,6 @@ use tokio::time::{Instant, sleep};
 const BACKOFF: Duration = Duration::from_millis(200);
 /// A member leaves a proposer that it has promised this many election timeouts.
 const PROPOSER_ELECTIONS: u32 = 2;
-/// After its start, a member waits this many election timeouts for a voter that has not answered. If members start
-/// together, the slowest may be the only one that shows a divergence of the others.
-const LATE_VOTER_ELECTIONS: u32 = 5;
 
 /// How a round has ended.
 enum RoundEnd<T> {
@@ -42,9 +40,6 @@ impl Takeover {
         let mut promised = self.report().acceptor.promised;
         // When this member has promised the ballot of another one.
         let mut promised_at = None;
-        let mut unheard = BTreeSet::from_iter(self.survey.borrow().voters().map(|voter| voter.id));
-        unheard.remove(&self.member_id);
-        let late_at = Instant::now() + LATE_VOTER_ELECTIONS * Duration::from_millis(self.options.election_ms);
         loop {
             surveys.mark_unchanged();
             let decision = match self.origin() {
@@ -71,8 +66,7 @@ impl Takeover {
                 Vec::from_iter(others.iter().filter(|report| surveys.borrow().may_agree(&own, report)));
             let logs = [&own].into_iter().chain(accepted).filter_map(|report| report.log.as_ref());
             let has_quorum = own.log.is_some() && newest_of_quorum(logs).is_some();
-            unheard.retain(|id| surveys.borrow().is_silent_voter(*id));
-            let awaits_voter = !unheard.is_empty() && !self.is_sealed() && Instant::now() < late_at;
+            let awaits_voter = self.check_all_voters_heard(&surveys.borrow()).is_err();
             self.note_quietly(|survey| survey.awaits_voter = awaits_voter);
             if has_quorum && !gives_way && !hears_decision && !awaits_voter {
                 self.try_ballot().await?;

@@ -205,7 +205,7 @@ impl Rehearsal<'_> {
         drop(takeover.survey.subscribe().wait_for(is_complete).await);
         self.record("version", check_version(takeover, &files).await);
         let voters = match takeover.check_voters().await {
-            Ok(()) => check_quorum(&takeover.survey.borrow()),
+            Ok(()) => check_quorum(takeover),
             Err(disputed) => Err(disputed.into()),
         };
         self.record("voters", voters);
@@ -284,7 +284,8 @@ fn own_release(takeover: &Takeover) -> Option<Release> {
     survey.versions.get(url)?.release()
 }
 
-fn check_quorum(survey: &ClusterSurvey) -> CheckResult {
+fn check_quorum(takeover: &Takeover) -> CheckResult {
+    let survey = takeover.survey.borrow();
     let running = survey.voters().filter(|member| survey.is_up(member)).count();
     let counts = format!("{running} of {} up", counted(survey.voters().count() as u64, "voter"));
     let describe = |member| {
@@ -297,6 +298,7 @@ fn check_quorum(survey: &ClusterSurvey) -> CheckResult {
     if survey.spare_voters(|member| survey.is_up(member)) < 0 {
         return Err(format!("{counts}{down}: start a majority, or fix the way to their peer ports").into());
     }
+    takeover.check_all_voters_heard(&survey).map_err(|unheard| format!("{counts}{down}; {unheard}"))?;
     // A leader of etcd 3.5 does not finish its shutdown while a peer accepts connections and never answers.
     let advice = if down.is_empty() { "" } else { ". If its process hangs, kill it before the first swap" };
     Ok(counts + &down + advice)

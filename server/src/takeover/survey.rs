@@ -37,13 +37,15 @@ pub(super) struct ClusterSurvey {
     pub answers: BTreeMap<String, Result<Report, CallError>>,
     /// The URLs whose last answer came from Cairn, even if they are silent now.
     swapped_urls: BTreeSet<String>,
+    /// The URLs that have answered since this member's start.
+    heard_urls: BTreeSet<String>,
     /// What etcd last reported at each URL.
     pub versions: BTreeMap<String, EtcdVersion>,
     pub comparisons: BTreeMap<u64, Comparison>,
     /// Where the etcd of each member was last seen.
     pub positions: BTreeMap<u64, RunningPosition>,
     pub equal_before_restart: Vec<u64>,
-    /// A voter has not answered since this member's start, and still has time to.
+    /// A voter has not answered since this member's start, and the operator has not given it up.
     pub awaits_voter: bool,
     /// A quorum of etcd has lacked revisions of this member's database, and no member has had its hash since.
     pub is_ahead_of_etcd: bool,
@@ -68,6 +70,7 @@ impl ClusterSurvey {
             members,
             answers: BTreeMap::new(),
             swapped_urls: BTreeSet::new(),
+            heard_urls: BTreeSet::new(),
             versions: BTreeMap::new(),
             comparisons: BTreeMap::new(),
             positions: BTreeMap::new(),
@@ -97,6 +100,9 @@ impl ClusterSurvey {
     }
 
     fn note_answer(&mut self, url: &str, answer: Result<Report, CallError>) {
+        if !matches!(answer, Err(CallError::Failed(_))) {
+            self.heard_urls.insert(url.to_owned());
+        }
         match answer {
             Ok(_) | Err(CallError::Unsealed | CallError::OldRelease) => {
                 self.swapped_urls.insert(url.to_owned());
@@ -123,8 +129,10 @@ impl ClusterSurvey {
         matches!(self.answer_of(member), Some(Ok(_) | Err(CallError::Etcd)))
     }
 
-    pub(crate) fn is_silent_voter(&self, id: u64) -> bool {
-        self.voters().any(|voter| voter.id == id && !self.is_up(voter))
+    /// Returns whether a member has answered this process, or has passed the comparison of an earlier one.
+    pub(super) fn was_heard(&self, member: &pb::Member) -> bool {
+        member.peer_urls.iter().any(|url| self.heard_urls.contains(url))
+            || self.equal_before_restart.contains(&member.id)
     }
 
     /// Returns whether each member but this one has answered, or has failed to.

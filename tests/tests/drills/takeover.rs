@@ -239,6 +239,8 @@ impl TakeoverDrill {
         let majority = self.members.len() / 2 + 1;
         let behind = *[0, majority - 1, majority].choose(&mut self.rng).expect("places");
         self.stop_etcd(behind).await;
+        let name = format!("m{behind}");
+        self.members.iter_mut().for_each(|member| member.set_env("ETCD_TAKE_OVER_WITHOUT", Some(&name)));
         for _ in 0..8 {
             load.advance().await;
         }

@@ -87,7 +87,7 @@ async fn an_etcd_that_has_lost_a_change_is_refused_until_it_has_compacted_that_h
     etcdctl(server, "compaction --physical 3");
     etcdctl(server, "del k");
 
-    let (code, report) = rehearse(server, false);
+    let (code, report) = rehearse(server, false, "");
     assert_eq!((code, revision_after_lost_change(&report)), (1, Some(4)), "{report}");
     assert_etcd_cannot_read(server, 3).await;
     compact_all(server);
@@ -149,19 +149,28 @@ async fn play(seed: u64, programs: &[Program], certs: &Path) -> bool {
     let has_diverged = has_diverged(&servers);
     assert!(has_diverged || sickness != Sickness::Diverged, "{name}");
     let is_sound = !has_diverged;
-    let (mut code, mut report) = rehearse(&servers[0], has_auth);
+    let abandoned = if dead.is_some() { format!("m{}", size - 1) } else { String::new() };
+    if dead.is_some() {
+        let (code, report) = rehearse(&servers[0], has_auth, "");
+        assert!(
+            code == 1 && report.contains(&format!("--take-over-without={abandoned}")),
+            "{name}: {report}"
+        );
+        servers.iter_mut().for_each(|server| server.set_env("ETCD_TAKE_OVER_WITHOUT", Some(&abandoned)));
+    }
+    let (mut code, mut report) = rehearse(&servers[0], has_auth, &abandoned);
     if is_sound && Vec::from_iter(report.split_whitespace()).join(" ").contains("does not record") {
         println!("{name}: the rehearsal asks for one write");
         etcdctl(&servers[0], "put one key");
         content = Content::of(&servers[0]);
-        (code, report) = rehearse(&servers[0], has_auth);
+        (code, report) = rehearse(&servers[0], has_auth, &abandoned);
     }
     if is_sound && let Some(revision) = revision_after_lost_change(&report) {
         println!("{name}: etcd has lost a change before revision {revision}");
         assert_etcd_cannot_read(&mut servers[0], revision - 1).await;
         compact_all(&servers[0]);
         content = Content::of(&servers[0]);
-        (code, report) = rehearse(&servers[0], has_auth);
+        (code, report) = rehearse(&servers[0], has_auth, &abandoned);
     }
     assert_eq!(code, i32::from(!is_sound), "{name}: {report}");
     assert_eq!(report.contains("NO-GO"), !is_sound, "{name}: {report}");
@@ -255,11 +264,13 @@ async fn send_random_requests(server: &Server, seed: u64, count: usize) {
     }
 }
 
-fn rehearse(server: &Server, has_auth: bool) -> (i32, String) {
+/// `abandoned` is the name of a voter that is down, or empty.
+fn rehearse(server: &Server, has_auth: bool, abandoned: &str) -> (i32, String) {
+    let without = format!("--take-over-without={abandoned}");
     if !has_auth {
-        return takeover_command(server, "rehearse");
+        return takeover_command(server, &format!("rehearse {without}"));
     }
     let snapshot = server.data_dir().with_file_name("snapshot.db");
     etcdctl(server, &format!("snapshot save {}", snapshot.display()));
-    takeover_command(server, &format!("rehearse --snapshot={}", snapshot.display()))
+    takeover_command(server, &format!("rehearse --snapshot={} {without}", snapshot.display()))
 }

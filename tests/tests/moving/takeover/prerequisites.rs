@@ -11,7 +11,7 @@ use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::cluster::{Layout, found, restore, start_all, swap, swap_unless, takeover_command};
-use super::refusal;
+use super::{curl, refusal};
 use crate::moving::support::{add_learner, etcdctl, etcds, join, members, must, until};
 
 #[tokio::test]
@@ -144,7 +144,7 @@ async fn a_member_whose_files_miss_the_other_voters_does_not_take_over_alone() {
 }
 
 #[tokio::test]
-async fn files_that_are_a_little_newer_than_the_database_of_the_origin_are_proven() {
+async fn a_late_voter_is_awaited_unless_it_is_given_up_and_its_newer_files_are_then_proven() {
     let Some(etcd) = tools::etcd() else { return };
     let mut servers = found(&Program::etcd(&etcd).arg("--backend-batch-interval=1h"), 3, Layout::Plain).await;
     etcdctl(&servers[2], "put only-in-one-database v");
@@ -153,6 +153,18 @@ async fn files_that_are_a_little_newer_than_the_database_of_the_origin_are_prove
     }
     servers[..2].iter_mut().for_each(Server::kill);
     servers[2].stop().await;
+    for server in &mut servers[..2] {
+        server.become_another(&tools::cairn());
+        server.begin();
+    }
+    for server in &mut servers[..2] {
+        until("it waits", async || curl(server, "/readyz").contains("--take-over-without=m2")).await;
+    }
+    for server in &mut servers[..2] {
+        server.kill();
+        assert!(!server.data_dir().join("proxy").exists(), "{}", server.log());
+        server.give(["--take-over-without=m2".to_owned()]);
+    }
     start_all(&mut servers[..2], &tools::cairn()).await;
     start_all(&mut servers, &tools::cairn()).await;
     until("it is complete", async || servers[2].log().contains("takeover from etcd is complete")).await;

@@ -148,6 +148,9 @@ flag_table! {
     flag("take-over-etcd", Member, Bool, "true", "take-over-etcd", Own,
         "convert an etcd data directory in place, as the members switch from etcd to Cairn one at a time; false refuses to start on such a directory")
         => take_over_etcd: bool,
+    flag("take-over-without", Member, List, "", "take-over-without", Own,
+        "names of the etcd voters that are down, and that a takeover must not wait for; a write that only they have applied is lost")
+        => take_over_without: Vec<String>,
     flag("etcd-version", Member, Text, "", "etcd-version", Own,
         "version of the etcd that a takeover replaces, such as 3.5.21; needed only if no running etcd reports it and replaying its WAL depends on it")
         => etcd_version: String,
