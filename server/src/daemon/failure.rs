@@ -117,7 +117,7 @@ impl StartFailure {
             Self::Swap(failure) => match &*failure.cause {
                 SwapError::Files(error) => status_of_takeover(error),
                 SwapError::Member(error) => status_of_start(error),
-                SwapError::Voters(_) => ExitStatus::DataForeign,
+                SwapError::Voters(_) | SwapError::Outdated(_) => ExitStatus::DataForeign,
                 SwapError::ForcedWitness => ExitStatus::Refused,
             },
         }

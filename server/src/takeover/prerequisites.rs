@@ -1,11 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Checks what a member of Cairn needs, and would first use after the seal.
 //!
-//! Owns      the checks of the JWT keys, of the voters, of the free disk space, and of HTTP/2 at the peer URLs.
+//! Owns      the checks of the JWT keys, of the members, of the free disk space, and of HTTP/2 at the peer URLs.
 //! Holds     a peer URL that this member cannot reach at all is no obstacle, because a NAT may hide it from itself.
 
 use super::{
-    Takeover, in_thread,
+    Takeover,
+    etcd_peer::{HashError, fetch_hash},
+    in_thread,
     survey::{ClusterSurvey, name_of},
     wire::Report,
 };
@@ -13,7 +15,8 @@ use crate::config::DaemonOptions;
 use cairn_core::state::members::peer_urls_of;
 use cairn_host::security::jwt::JwtProvider;
 use cairn_member::{MemberId, StartError, TokenKind, printable, probe_http2};
-use cairn_takeover::{TakeoverError, agreement::LogSummary};
+use cairn_proto::etcdserverpb as pb;
+use cairn_takeover::{EtcdFiles, TakeoverError, agreement::LogSummary};
 use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
@@ -32,6 +35,14 @@ const INTERVAL: Duration = Duration::from_secs(1);
     .0.join(", ")
 )]
 pub(crate) struct DisputedVoters(Vec<String>);
+
+/// The name of a member that knows of later events than this member's files.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "this member's files are outdated, because {0} has joined or got writes after them: start on the current files, or \
+     accept the loss of all that came later with --force-new-cluster"
+)]
+pub(crate) struct OutdatedFiles(String);
 
 /// The names of the voters that have never answered.
 #[derive(Debug, thiserror::Error)]
@@ -86,6 +97,40 @@ impl Takeover {
             member.map_or_else(|| MemberId(*id).to_string(), name_of)
         };
         if disputed.is_empty() { Ok(()) } else { Err(DisputedVoters(disputed.iter().map(name).collect())) }
+    }
+
+    /// The only voter has every entry of its cluster. So its files are old if a learner is unknown to them, or is ahead.
+    /// Call this after [`Takeover::check_voters`], which waits for the first answers.
+    pub(super) async fn check_learners(&self) -> Result<(), OutdatedFiles> {
+        let Some(files) = self.files() else { return Ok(()) };
+        let log = &files.summary;
+        let members = self.survey.borrow().members.clone();
+        for member in members.iter().filter(|member| member.id != self.member_id) {
+            if log.removed_ids.contains(&member.id) {
+                continue;
+            }
+            let is_known = log.members.iter().any(|known| known.id == member.id);
+            if !is_known || self.is_ahead_of(member, &files).await {
+                return Err(OutdatedFiles(name_of(member)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns false for a member that does not answer.
+    async fn is_ahead_of(&self, member: &pb::Member, files: &EtcdFiles) -> bool {
+        let answer = self.survey.borrow().answer_of(member).cloned();
+        if let Some(Ok(report)) = answer {
+            return report.log.is_some_and(|log| log.committed > files.summary.last_index);
+        }
+        for url in &member.peer_urls {
+            // etcd refuses a future revision at once, so only a member that is ahead computes this hash.
+            let request = fetch_hash(&self.options.dialer, url, files.revision_max() + 1);
+            if matches!(self.while_answering(url, request).await, Ok(Ok(_) | Err(HashError::Compacted))) {
+                return true;
+            }
+        }
+        false
     }
 
     /// A silent voter may be the only one that shows a divergence of the others, and no wait is long enough to prove

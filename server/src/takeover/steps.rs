@@ -8,7 +8,7 @@
 
 use super::{
     CallRoute, Stage, Takeover, data_dirs, kept_paths,
-    prerequisites::{DisputedVoters, check_token_keys},
+    prerequisites::{DisputedVoters, OutdatedFiles, check_token_keys},
 };
 use crate::config::DaemonOptions;
 use cairn_etcd::{ParseReleaseError, Release};
@@ -71,6 +71,8 @@ pub(crate) enum SwapError {
     Member(#[from] StartError),
     #[error(transparent)]
     Voters(#[from] DisputedVoters),
+    #[error(transparent)]
+    Outdated(#[from] OutdatedFiles),
     #[error(
         "--force-new-cluster needs the data of a member, and this one still waits for etcd's: use another member"
     )]
@@ -196,6 +198,7 @@ async fn take_over(takeover: &Arc<Takeover>, setup: MemberSetup<'_>) -> Result<S
         // No other member has a say in this decision, so a voter that its files miss would go on beside it.
         if !takeover.is_sealed() && !setup.options.force_new_cluster {
             takeover.check_voters().await?;
+            takeover.check_learners().await?;
         }
         takeover.decide(&origin).await?;
         takeover.install(Some(store)).await?;

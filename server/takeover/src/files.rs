@@ -191,6 +191,11 @@ impl EtcdFiles {
         self.committed_bound
     }
 
+    /// Returns the highest revision that a replay of the whole WAL can have.
+    pub fn revision_max(&self) -> i64 {
+        self.position.revision + revisions_max(&self.entries, 0)
+    }
+
     pub fn tables(&self) -> EtcdTables {
         self.tables
     }

@@ -12,7 +12,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::cluster::{Layout, found, restore, start_all, swap, swap_unless, takeover_command};
 use super::{curl, refusal};
-use crate::moving::support::{add_learner, etcdctl, etcds, join, members, must, until};
+use crate::moving::support::{add_learner, etcdctl, etcds, join, members, must, run, until};
 
 #[tokio::test]
 async fn a_jwt_key_that_only_etcd_accepts_fails_the_rehearsal_and_seals_nothing() {
@@ -141,6 +141,40 @@ async fn a_member_whose_files_miss_the_other_voters_does_not_take_over_alone() {
     let peers = format!("--initial-cluster=m0={},m1={}", servers[0].peer_url(), servers[1].peer_url());
     servers[0].give([peers]);
     refusal(&mut servers[0], 5, "disagree on who votes (m1)").await;
+}
+
+#[tokio::test]
+async fn old_files_do_not_take_over_beside_a_learner_that_has_joined_or_got_writes_since() {
+    let Some(etcd) = tools::etcd() else { return };
+    let program = Program::etcd(&etcd).arg("--strict-reconfig-check=false");
+    let mut servers = found(&program, 1, Layout::Plain).await;
+    let dir = servers[0].data_dir();
+    let copies = ["alone", "with-learner"].map(|name| dir.with_file_name(name));
+    let copy_to = async |server: &mut Server, copy: &Path| {
+        server.stop().await;
+        must(Path::new("cp"), &format!("-a {} {}", dir.display(), copy.display()));
+        server.restart().await;
+    };
+    copy_to(&mut servers[0], &copies[0]).await;
+    add_learner(&mut servers, &program).await;
+    copy_to(&mut servers[0], &copies[1]).await;
+    etcdctl(&servers[0], "put later v");
+    let read = format!("--endpoints={} get later --consistency=s", servers[1].url());
+    until("the learner has the write", async || run(&etcd.etcdctl, &read).1 == "later\nv\n").await;
+    servers[0].kill();
+
+    let peers = format!("--initial-cluster=m0={},m1={}", servers[0].peer_url(), servers[1].peer_url());
+    servers[0].give([peers]);
+    let current = dir.with_file_name("current");
+    std::fs::rename(&dir, &current).expect("ours");
+    for copy in copies {
+        std::fs::rename(copy, &dir).expect("ours");
+        refusal(&mut servers[0], 5, "files are outdated, because m1").await;
+        std::fs::remove_dir_all(&dir).expect("ours");
+    }
+    std::fs::rename(current, dir).expect("ours");
+    swap(&mut servers[0]).await.expect("the current files take over");
+    assert_eq!(etcdctl(&servers[0], "get later"), "later\nv\n");
 }
 
 #[tokio::test]
