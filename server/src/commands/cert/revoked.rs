@@ -96,8 +96,8 @@ impl RevocationList {
             revoked_certs: self.since_s.iter().map(entry).collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        let list = authority.issuer().and_then(|issuer| list.signed_by(&issuer));
         let list = list
+            .signed_by(&authority.issuer()?)
             .map_err(|error| TlsError::Unusable(format!("cannot make {}: {error}", self.file.display())))?;
         let bytes = [list.der().as_ref(), self.foreign.as_slice()].concat();
         put(&self.file, &bytes).map_err(|source| TlsError::Write { file: self.file.clone(), source })

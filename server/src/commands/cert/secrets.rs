@@ -154,6 +154,8 @@ impl ReleaseSecrets {
         let key = key.ok_or_else(|| lacks("tls.key"))?;
         let pem = text(&secret, "tls.crt").ok_or_else(|| lacks("tls.crt"))?;
         let ca = Authority::from_pem(&pem, key).ok_or_else(|| lacks("tls.crt"))?;
+        // A CA that cannot sign must fail now, and not only once a certificate is due.
+        ca.issuer()?;
         let days_left = ca.info().days_left(SystemTime::now());
         if days_left < CA_DAYS_MIN {
             drop(writeln!(

@@ -20,7 +20,7 @@ use rcgen::{CertificateParams, Issuer, KeyPair, PublicKeyData};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
-use std::time::SystemTime;
+use std::{collections::HashSet, time::SystemTime};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 use zeroize::Zeroizing;
 
@@ -84,7 +84,7 @@ impl Authority {
     pub fn from_pem(pem: &str, key: KeyPair) -> Option<Authority> {
         let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
         let authority = Authority { id: id_of(&certificate)?, certificate, key };
-        authority.issuer().ok()?;
+        Issuer::from_ca_cert_der(&authority.certificate, &authority.key).ok()?;
         Some(authority)
     }
 
@@ -114,13 +114,25 @@ impl Authority {
 
     /// Returns a certificate in PEM.
     pub fn sign(&self, params: &CertificateParams, key: &impl PublicKeyData) -> Result<String, TlsError> {
-        let issuer = self.issuer().map_err(params::unusable)?;
+        let issuer = self.issuer()?;
         Ok(params.signed_by(key, &issuer).map_err(params::unusable)?.pem())
     }
 
     /// Returns the signer for certificates and CRLs.
-    pub fn issuer(&self) -> Result<Issuer<'_, &KeyPair>, rcgen::Error> {
-        Issuer::from_ca_cert_der(&self.certificate, &self.key)
+    ///
+    /// # Errors
+    /// If the subject repeats an attribute. rcgen keeps one value of each, so it would name another issuer.
+    pub fn issuer(&self) -> Result<Issuer<'_, &KeyPair>, TlsError> {
+        let certificate = self.parsed();
+        let subject = certificate.subject();
+        let types = HashSet::<_>::from_iter(subject.iter_attributes().map(|attribute| attribute.attr_type()));
+        if types.len() < subject.iter_attributes().count() {
+            return Err(TlsError::Unusable(format!(
+                "the subject of the CA repeats an attribute ({subject}), so no certificate that Cairn signs with it \
+                 would verify: use a CA without a repeated attribute, or issue the certificates with another tool"
+            )));
+        }
+        Issuer::from_ca_cert_der(&self.certificate, &self.key).map_err(params::unusable)
     }
 
     fn parsed(&self) -> X509Certificate<'_> {
@@ -260,5 +272,26 @@ impl PkiDir {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rcgen::DnType;
+
+    #[test]
+    fn a_ca_signs_only_if_its_subject_repeats_no_attribute() {
+        const ORGANIZATION: [u64; 4] = [2, 5, 4, 10];
+        let leaf = params::leaf("client", Vec::new(), &[]).expect("it has no host");
+        let key = KeyPair::generate().expect("a key");
+        let mut ca = params::authority("CA");
+        ca.distinguished_name.push(DnType::OrganizationName, "first");
+        assert!(Authority::self_signed(&ca).expect("a CA").sign(&leaf, &key).is_ok());
+
+        // rcgen takes this for another attribute, so it writes both.
+        ca.distinguished_name.push(DnType::CustomDnType(ORGANIZATION.to_vec()), "second");
+        let refusal = Authority::self_signed(&ca).expect("a CA").sign(&leaf, &key).expect_err("a refusal");
+        assert!(refusal.to_string().contains("repeats an attribute (CN=CA, O=first, O=second)"), "{refusal}");
     }
 }
