@@ -19,11 +19,11 @@ use cairn_member::{
 };
 use cairn_takeover::{
     DataDirs, EtcdFiles, FinishedStore, TakeoverError, check_database_is_current, is_beside_volume,
-    is_member_missing,
+    is_member_missing, lock_file,
 };
 use futures_util::{FutureExt as _, future::BoxFuture};
 use std::{
-    fs::{self, File},
+    fs,
     path::PathBuf,
     sync::Arc,
     time::{Duration, Instant},
@@ -284,8 +284,7 @@ async fn serve_as_witness(
 /// Waits until the last tasks of a stopped member have let go of its directory. Returns whether they have.
 #[allow(clippy::disallowed_methods, reason = "no member runs")]
 async fn wait_for_release(options: &MemberOptions) -> bool {
-    let is_free =
-        || File::open(options.data_dir.join("member/CAIRN")).is_ok_and(|mark| mark.try_lock().is_ok());
+    let is_free = || lock_file(&options.data_dir.join("member/CAIRN")).is_ok();
     let released = async {
         while !is_free() {
             sleep(POLL_INTERVAL).await;

@@ -18,7 +18,9 @@ use cairn_member::peer::{
     },
 };
 use cairn_proto::etcdserverpb as pb;
-use cairn_takeover::{DataDirs, Result, Seal, TakeoverError, UndoState, UndoStep, UndoVote, next_undo_step};
+use cairn_takeover::{
+    DataDirs, Result, Seal, TakeoverError, UndoState, UndoStep, UndoVote, lock_file, next_undo_step,
+};
 use futures_util::future::join_all;
 use http::{Method, Response, StatusCode};
 use parking_lot::Mutex;
@@ -98,10 +100,13 @@ impl Undo {
     pub(crate) fn open(options: &DaemonOptions, dialer: PeerDialer) -> Result<Undo> {
         let dirs = data_dirs(options);
         dirs.recover()?;
-        let lock = File::open(dirs.data.join("member/CAIRN")).ok();
-        if lock.as_ref().is_some_and(|mark| mark.try_lock().is_err()) {
-            return Err(TakeoverError::CannotUndo("Cairn still runs on this directory".to_owned()));
-        }
+        let mark = dirs.data.join("member/CAIRN");
+        let lock = match mark.exists().then(|| lock_file(&mark)).transpose() {
+            Err(TakeoverError::InUse(_)) => {
+                return Err(TakeoverError::CannotUndo("Cairn still runs on this directory".to_owned()));
+            }
+            lock => lock?,
+        };
         let seal = Seal::read(&dirs)?;
         let state = match &seal {
             None if dirs.is_of_etcd() => UndoState::Unsealed,

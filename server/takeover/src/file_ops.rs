@@ -5,7 +5,7 @@ use crate::{Result, TakeoverError};
 use cairn_engine::io::parent_of;
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 use std::{
-    fs::{self, File},
+    fs::{self, File, TryLockError},
     io::ErrorKind,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
@@ -26,6 +26,20 @@ pub(crate) const SNAP_DIR: &str = "member/snap";
 /// Files outside a volume. They show that a store is missing while that volume is not mounted.
 pub(crate) const SNAP_NOTE: &str = "member/store-is-in-snap";
 pub(crate) const MEMBER_NOTE: &str = "store-is-in-member";
+
+/// Opens a file and locks it exclusively. It writes nothing, but NFS grants that lock only on a writable descriptor.
+///
+/// # Errors
+/// [`TakeoverError::InUse`] only if another process holds the lock.
+pub fn lock_file(path: &Path) -> Result<File> {
+    let writable = File::options().read(true).write(true).open(path);
+    let file = writable.or_else(|_| File::open(path)).map_err(TakeoverError::io(path))?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(TryLockError::WouldBlock) => Err(TakeoverError::InUse(path.to_path_buf())),
+        Err(TryLockError::Error(error)) => Err(TakeoverError::io(path)(error)),
+    }
+}
 
 /// Returns the files of a directory, in the order of their names. One that does not exist has none.
 pub(crate) fn list_files(dir: &Path) -> Result<Vec<PathBuf>> {
@@ -79,4 +93,19 @@ pub(crate) fn is_link_or_mount(path: &Path) -> bool {
     let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
     let has_own_device = path.is_dir() && device(path) != device(parent_of(path));
     path.is_symlink() || is_mount_root || has_own_device
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rustix::fs::{OFlags, fcntl_getfl};
+
+    #[test]
+    fn a_lock_is_taken_on_a_writable_descriptor_and_only_its_holder_means_in_use() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let lock = lock_file(file.path()).expect("it is free");
+        assert!(fcntl_getfl(&lock).expect("it is open").contains(OFlags::RDWR));
+        assert!(matches!(lock_file(file.path()), Err(TakeoverError::InUse(_))));
+        assert!(matches!(lock_file(&file.path().join("none")), Err(TakeoverError::Io { .. })));
+    }
 }

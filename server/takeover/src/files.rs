@@ -9,7 +9,7 @@
 use crate::{
     DataDirs, Result, TakeoverError,
     agreement::{LogSummary, VoterSet},
-    file_ops::list_files,
+    file_ops::{list_files, lock_file},
     layout::Layout,
     proof::{DatabasePosition, HashScope},
     revision_bound::revisions_max,
@@ -24,7 +24,7 @@ use cairn_etcd::{
 use parking_lot::Mutex;
 use prost::Message;
 use std::{
-    fs::{self, File, TryLockError},
+    fs::{self, File},
     io::{self, BufReader, ErrorKind},
     path::{Path, PathBuf},
 };
@@ -72,7 +72,7 @@ impl EtcdFiles {
     /// If etcd runs there, or the files are corrupt.
     pub fn open(member: &Path, log_dirs: &[PathBuf]) -> Result<EtcdFiles> {
         let snap = member.join("snap");
-        let lock = lock(&snap.join("db"))?;
+        let lock = lock_file(&snap.join("db"))?;
         EtcdFiles::read(&snap, &snap.join("db"), log_dirs, Some(lock))
     }
 
@@ -222,16 +222,6 @@ impl EtcdFiles {
             *last = Some((scope, hash_database(&self.database, scope.revision, scope.floor)?));
         }
         Ok(last.map(|(_, hashes)| hashes))
-    }
-}
-
-/// Takes the lock that a running etcd holds (BF-18).
-fn lock(database: &Path) -> Result<File> {
-    let file = File::open(database).map_err(TakeoverError::io(database))?;
-    match file.try_lock() {
-        Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => Err(TakeoverError::InUse(database.to_path_buf())),
-        Err(TryLockError::Error(error)) => Err(TakeoverError::io(database)(error)),
     }
 }
 

@@ -24,6 +24,7 @@ mod undo;
 mod volume_notes;
 
 pub use error::{Result, TakeoverError};
+pub use file_ops::lock_file;
 pub use files::{EtcdFiles, SourcePage, list_segments, members_at};
 pub use layout::DataDirs;
 pub use layout::Layout;

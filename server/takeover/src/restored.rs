@@ -9,6 +9,7 @@
 use crate::{
     DataDirs, Result, TakeoverError,
     agreement::{LogSummary, Origin},
+    file_ops::lock_file,
     layout::{Layout, check_swap},
     list_segments,
     seal::{Seal, guard_etcd_database},
@@ -96,8 +97,7 @@ pub(crate) fn is_unused_restore(member: &Path) -> bool {
 
 /// Opens and locks etcd's database, if a restore made it and no election has followed.
 fn open_unused(member: &Path, log_dirs: &[PathBuf]) -> Option<(EtcdDatabase<File>, LogTail)> {
-    let file = File::open(member.join("snap/db")).ok()?;
-    file.try_lock().ok()?;
+    let file = lock_file(&member.join("snap/db")).ok()?;
     let tail = read_unused_log(log_dirs)?;
     Some((EtcdDatabase::open(file).ok()?, tail))
 }
