@@ -31,10 +31,18 @@ def check_restrictions(unit: str, state_dir: str) -> None:
     sh(inside(f"touch /tmp/probe /home/probe; {in_service} test ! -e /tmp/probe -a ! -e /home/probe"))
 
 
+def assert_not_started() -> None:
+    assert sh(inside("systemctl show -P ActiveState cairn")) == "inactive"
+    assert sh(inside("systemctl is-enabled cairn"), 1) == "disabled"
+
+
 def install() -> None:
     sh(inside("command -v cc gcc rustc cargo"), 1)
-    typed = next(line for line in (ROOT / "README.md").read_text().splitlines() if "apt install" in line)
+    readme = (ROOT / "README.md").read_text().splitlines()
+    typed = next(line for line in readme if "apt install" in line)
     sh(inside("cd /srv; " + typed.removeprefix("sudo ")))
+    assert_not_started()
+    sh(inside(next(line for line in readme if "systemctl enable" in line).removeprefix("sudo ")))
     says(inside("systemctl is-enabled cairn; systemctl status cairn"), "active (running)")
     assert sh(inside("cairnctl put greeting hello; /usr/lib/cairn/bin/etcdctl get greeting")) == "OK\ngreeting\nhello"
     process = "/proc/$(systemctl show -P MainPID cairn)"
@@ -77,6 +85,7 @@ def upgrade() -> None:
     for writer in writers:
         writer.wait()
     assert sh(inside("readlink /proc/$(systemctl show -P MainPID cairn)/exe")) == "/usr/bin/cairn"
+    assert sh(inside("systemctl is-enabled cairn")) == "enabled"
     says(inside("cairnctl endpoint status"), "3.0 GB")
     assert acknowledged() <= set(sh(inside("cairnctl get --prefix load/ --keys-only")).split())
     check_restrictions("cairn", "/var/lib/cairn")
@@ -89,9 +98,12 @@ def remove() -> None:
     sh(inside("rm /etc/cairn/backup.env; apt purge -y cairn; test ! -e /etc/cairn"))
     # The group may exist without the user.
     sh(inside("userdel cairn; groupadd --force --system cairn"))
-    sh(inside("systemctl mask cairn; apt install /newer.deb"))
-    assert sh(inside("systemctl show -P ActiveState cairn")) == "inactive"
-    says(inside("systemctl unmask cairn; systemctl enable --now cairn; cairnctl get greeting"), "hello")
+    sh(inside("apt install /newer.deb"))
+    assert_not_started()
+    # An upgrade runs the same scripts as this.
+    sh(inside("dpkg -i /newer.deb"))
+    assert_not_started()
+    says(inside("systemctl enable --now cairn; cairnctl get greeting"), "hello")
 
 
 def secure_in_place() -> None:

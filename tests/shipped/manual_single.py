@@ -64,7 +64,8 @@ with section("upgrading.md#snapshots-and-data-directories") as steps:
 
 with section("installing.md#install-the-debian-package") as steps:
     m1 = Shell(m1.host)
-    m1.says(steps.take("sudo apt install"), "Healthy")
+    m1.run(steps.take("sudo apt install"))
+    m1.says(steps.take("sudo systemctl enable"), "Healthy")
 
 with section("operating.md#disable-copy-on-write-on-btrfs") as steps:
     sh("truncate -s 512M btrfs; mkfs.btrfs -q btrfs")

@@ -79,9 +79,10 @@ class Shell:
 
 
 def machines(*numbers: int) -> list[Shell]:
-    """Boots new machines, on which the package runs a single member."""
+    """Boots new machines, and starts the package's single member on each."""
     shells = [Shell(Host(number)) for number in numbers]
     for shell in shells:
+        shell.run("sudo systemctl enable --now cairn")
         shell.until("cairnctl endpoint health", "is healthy")
     return shells
 

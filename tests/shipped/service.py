@@ -112,7 +112,7 @@ os.environ["ETCDCTL_COMMAND_TIMEOUT"] = "60s"
 sh(f"mkdir -p root/var/lib/cairn; mount --bind {VOLUME} root/var/lib/cairn")
 with booted(DEBIAN, ".") as inside:
     sh(f"cp {PACKAGE} root/cairn.deb")
-    sh(inside("apt install /cairn.deb"))
+    sh(inside("apt install /cairn.deb; systemctl enable --now cairn"))
     tutorial()
     compare_cold_lists()
     full_disk()

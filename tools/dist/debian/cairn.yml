@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 # The member that cairn.service runs. The keys are those of etcd's config file; `man cairn` describes them.
+# `cairn init` and `cairn join` rewrite this file for a secure cluster, and enable the service.
 # After a change: systemctl restart cairn
 name: default
 data-dir: /var/lib/cairn
