@@ -7,8 +7,9 @@
 //! Owns      the layout of that file, and its comparison with a WAL.
 //! Holds     1. it names a batch only after that batch's sync, so a marker that can be read is true;
 //!           2. a marker that is old, corrupt or missing proves nothing, and refuses no WAL. So it is never synced;
-//!           3. only the file that was written refuses a WAL. A process that copies the directory of a running member
-//!              may read the marker after the segments, and such a copy must open as it would after a crash.
+//!           3. a process that copies the directory of a running member may read the marker after the segments, and
+//!              such a copy must open as it would after a crash. So a copied marker refuses a WAL only if it *binds
+//!              copies*: its writer knew that no copy was under way, and any later one has read the marked batch.
 //! Never     stands in for a lost term or vote: later batches may be lost too.
 //!
 //! ```text
@@ -16,6 +17,9 @@
 //!  8  member id u64        32  identity of this file u64     48  term u64                          bytes before
 //! 16  batch number u64                                       56  vote u64
 //! ```
+//!
+//! In a marker that binds copies, the complement of the CRC follows at 68. Release 0.4.0 neither reads nor writes those
+//! bytes, so they no longer fit once it has written the rest.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -33,6 +37,7 @@ pub const END_MARKER_FILE: &str = "end";
 const MAGIC: &[u8; 8] = b"CAIRNWE1";
 const CRC_AT: usize = 64;
 const MARKER_BYTES: usize = CRC_AT + 4;
+const BINDING_BYTES: usize = 4;
 
 /// A durable batch with records, and the last index of the WAL after it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,6 +66,7 @@ impl ElectionState {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EndMarker {
     end: DurableEnd,
+    /// It is a copy, and does not bind copies.
     pub(super) is_copy: bool,
 }
 
@@ -72,7 +78,7 @@ pub struct LostEnd {
     pub last_index: u64,
     /// The term of that entry.
     pub last_term: u64,
-    /// The marker is a copy, so the segments may only have been copied before it.
+    /// The marker is a copy that binds no copies, so the segments may only have been copied before it.
     pub is_in_copy: bool,
     /// The lost batches had a vote, or a new term. They may have replaced entries, so no index shows what is left.
     pub spans_election: bool,
@@ -98,7 +104,10 @@ impl EndMarker {
         let [member_id, batch_no, last_index, identity, last_term, term, vote] =
             std::array::from_fn(|field| u64_at(&bytes, MAGIC.len() + 8 * field));
         let election = ElectionState { last_term, term, vote };
-        let is_copy = file.identity().ok()? != Some(identity);
+        let mut binding = [0; BINDING_BYTES];
+        let has_binding = file.read_at(&mut binding, MARKER_BYTES as u64).is_ok();
+        let binds_copies = has_binding && u32::from_le_bytes(binding) == !u32_at(&bytes, CRC_AT);
+        let is_copy = !binds_copies && file.identity().ok()? != Some(identity);
         Some(EndMarker { end: DurableEnd { member_id, batch_no, last_index, election }, is_copy })
     }
 
@@ -144,15 +153,26 @@ pub(super) struct EndMarkerWriter {
     /// The file and its identity, from the first write on.
     file: Option<(Arc<dyn VFile>, Option<u64>)>,
     written_no: u64,
+    binds_copies: bool,
 }
 
 impl EndMarkerWriter {
     /// Writes nothing on a file system whose files have no identity.
-    pub(super) fn write(&mut self, files: &LogFiles, end: DurableEnd) -> Result<()> {
-        if end.batch_no == self.written_no {
+    pub(super) fn write(
+        &mut self,
+        files: &LogFiles,
+        end: DurableEnd,
+        may_be_copied: &dyn Fn() -> bool,
+    ) -> Result<()> {
+        assert!(end.batch_no >= self.written_no, "the durable end never goes back");
+        let is_current = end.batch_no == self.written_no;
+        if is_current && (self.binds_copies || self.file.is_none()) {
             return Ok(());
         }
-        assert!(end.batch_no > self.written_no, "the durable end never goes back");
+        let binds_copies = !may_be_copied();
+        if is_current && !binds_copies {
+            return Ok(());
+        }
         let path = || files.dir.join(END_MARKER_FILE);
         let failed = |action, error| Error::io(action, &path(), None, error);
         if self.file.is_none() {
@@ -161,20 +181,23 @@ impl EndMarkerWriter {
             self.file = Some((file, identity));
         }
         if let Some((file, Some(identity))) = &self.file {
-            file.write_all_at(&encode(end, *identity), 0).map_err(|e| failed("write", e))?;
+            file.write_all_at(&encode(end, *identity, binds_copies), 0).map_err(|e| failed("write", e))?;
         }
         self.written_no = end.batch_no;
+        self.binds_copies = binds_copies;
         Ok(())
     }
 }
 
-fn encode(end: DurableEnd, identity: u64) -> [u8; MARKER_BYTES] {
+fn encode(end: DurableEnd, identity: u64, binds_copies: bool) -> [u8; MARKER_BYTES + BINDING_BYTES] {
     let ElectionState { last_term, term, vote } = end.election;
     let fields = [end.member_id, end.batch_no, end.last_index, identity, last_term, term, vote];
-    let mut bytes = [0; MARKER_BYTES];
+    let mut bytes = [0; MARKER_BYTES + BINDING_BYTES];
     bytes[..MAGIC.len()].copy_from_slice(MAGIC);
     bytes[MAGIC.len()..CRC_AT].copy_from_slice(fields.map(u64::to_le_bytes).as_flattened());
     let crc = crc32fast::hash(&bytes[..CRC_AT]);
-    bytes[CRC_AT..].copy_from_slice(&crc.to_le_bytes());
+    let binding = if binds_copies { !crc } else { crc };
+    bytes[CRC_AT..MARKER_BYTES].copy_from_slice(&crc.to_le_bytes());
+    bytes[MARKER_BYTES..].copy_from_slice(&binding.to_le_bytes());
     bytes
 }

@@ -42,7 +42,16 @@ impl Wal {
     /// # Errors
     /// A failure costs only that protection, and the call may be retried.
     pub fn mark_end(&self) -> Result<()> {
-        self.writer.lock().mark_end(&self.files, self.options.member_id)
+        self.mark_end_for_copies(&|| true)
+    }
+
+    /// Does the same for an owner that notices when another process copies its files. If `may_be_copied` returns false,
+    /// an open also refuses a later copy that ends before this point. No sync happens while that function runs.
+    ///
+    /// # Errors
+    /// As [`Wal::mark_end`].
+    pub fn mark_end_for_copies(&self, may_be_copied: &dyn Fn() -> bool) -> Result<()> {
+        self.writer.lock().mark_end(&self.files, self.options.member_id, may_be_copied)
     }
 
     /// Reads about `budget` of the entries from `index` on from the disk, and repairs their corrupt blocks.

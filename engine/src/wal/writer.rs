@@ -511,14 +511,19 @@ impl SegmentWriter {
     }
 
     /// Makes the end marker name the newest durable batch with records.
-    pub(super) fn mark_end(&mut self, files: &LogFiles, member_id: u64) -> Result<()> {
+    pub(super) fn mark_end(
+        &mut self,
+        files: &LogFiles,
+        member_id: u64,
+        may_be_copied: &dyn Fn() -> bool,
+    ) -> Result<()> {
         let end = DurableEnd {
             member_id,
             batch_no: self.synced_records_no,
             last_index: self.synced_index,
             election: self.synced_election,
         };
-        self.marker.write(files, end)
+        self.marker.write(files, end, may_be_copied)
     }
 
     /// Writes an empty batch, whose header says what is durable.

@@ -152,6 +152,23 @@ fn a_copy_whose_marker_was_read_after_its_segments_opens_and_knows_what_it_lacks
 }
 
 #[test]
+fn a_copy_must_reach_a_marker_that_was_written_while_no_copy_was_under_way() {
+    let (original, wal) = sample();
+    let short = original.restarted();
+    wal.append(vec![entry(9, 9, 10)]).and_then(|_| wal.sync()).expect("syncs");
+    for may_be_copied in [true, false] {
+        wal.mark_end_for_copies(&|| may_be_copied).expect("the disk works");
+        let copy = short.restarted();
+        plant_copied_marker(&original, &copy);
+        let is_refused = open(&copy, 0).is_err_and(|error| error.to_string().contains("has lost its end"));
+        assert_eq!(is_refused, !may_be_copied);
+    }
+    let whole = original.restarted();
+    plant_copied_marker(&original, &whole);
+    assert_eq!(open(&whole, 0).expect("a whole copy opens").last_index(), 9);
+}
+
+#[test]
 fn a_copy_that_has_missed_an_election_is_no_log_to_go_on_with_however_long_it_is() {
     let commit = Record::HardState(HardState { commit: LAST_VOTE.commit + 1, ..LAST_VOTE });
     let vote = Record::HardState(HardState { term: LAST_VOTE.term + 1, ..LAST_VOTE });

@@ -30,6 +30,9 @@ const SPACE_MAP_PAGE: u64 = 6;
 /// CI damages one block in this many.
 const BLOCK_STRIDE: usize = 23;
 
+/// The size of an end marker, without the bytes by which it binds copies.
+const MARKER_BYTES: u64 = 68;
+
 fn flip(path: &Path, offset: u64) {
     let file = File::options().read(true).write(true).open(path).expect("the test owns it");
     let mut byte = [0];
@@ -60,8 +63,15 @@ fn wipe_wal_from(member: &Server, number: u64) {
     fs::write(&segment, bytes).expect("the test owns it");
 }
 
-/// Gives the end marker another inode, as a copy of the directory has.
+/// Makes the end marker that of a copy which was taken while the member ran. Such a marker does not bind copies.
 fn make_a_copy(member: &Server) {
+    move_marker(member);
+    let marker = File::options().write(true).open(wal_of(member).join("end"));
+    marker.and_then(|marker| marker.set_len(MARKER_BYTES)).expect("the test owns it");
+}
+
+/// Gives the end marker another inode, as a move to another disk does.
+fn move_marker(member: &Server) {
     let marker = wal_of(member).join("end");
     let copy = marker.with_file_name("copy");
     fs::copy(&marker, &copy).and_then(|_| fs::rename(&copy, &marker)).expect("the test owns it");
@@ -256,17 +266,26 @@ async fn a_member_with_a_gap_keeps_its_id_and_gets_the_checkpoint_of_a_peer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_whose_wal_has_lost_its_end_stops_and_names_the_loss() {
+async fn a_member_whose_wal_has_lost_its_end_stops_and_names_the_loss_also_after_a_move() {
     let mut members = [Server::start(Program::cairn()).await];
     fill(&members).await;
     let [member] = &mut members;
     wait_for_marker(member).await;
+    let binds_copies = || {
+        let marker = fs::read(wal_of(member).join("end")).expect("the member has written");
+        let (rest, binding) = marker.split_at(MARKER_BYTES as usize);
+        !rest.ends_with(binding)
+    };
+    wait_until("a marker that binds copies", binds_copies).await;
     member.kill();
     wipe_wal_from(member, IN_STORE);
-    member.begin();
-    assert_eq!(member.ended().await.code(), Some(6));
-    let (code, report, _) = attempt(&tools::engine(), &["check", text(&member.data_dir())]);
-    assert!(code == 1 && report.contains("1 damage in the WAL"), "{report}");
+    for _ in ["in place", "moved"] {
+        member.begin();
+        assert_eq!(member.ended().await.code(), Some(6));
+        let (code, report, _) = attempt(&tools::engine(), &["check", text(&member.data_dir())]);
+        assert!(code == 1 && report.contains("1 damage in the WAL"), "{report}");
+        move_marker(member);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

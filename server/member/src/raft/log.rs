@@ -101,6 +101,9 @@ impl Stage for LogStage {
             self.seal_at = None;
             seal(shared);
             self.mark_end();
+        } else if self.seal_at.is_none() {
+            // A marker that was written during a copy can bind later copies once that one has ended.
+            self.mark_end();
         }
         NextTurn::At(self.seal_at.unwrap_or_else(|| Instant::now() + IDLE))
     }
@@ -108,7 +111,9 @@ impl Stage for LogStage {
 
 impl LogStage {
     fn mark_end(&mut self) {
-        let marked = self.shared.disk.watch_log_write(Instant::now(), Wal::mark_end);
+        let disk = &self.shared.disk;
+        let may_be_copied = || disk.dir.copies.get().is_none_or(|copies| copies.may_be_copied());
+        let marked = disk.watch_log_write(Instant::now(), |wal| wal.mark_end_for_copies(&may_be_copied));
         if let Err(error) = &marked
             && !self.is_marker_failing
         {

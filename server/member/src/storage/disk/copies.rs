@@ -76,6 +76,11 @@ impl CopyDetector {
         true
     }
 
+    /// Returns false only if it is known that no copy is under way. It waits for no other thread.
+    pub(crate) fn may_be_copied(&self) -> bool {
+        self.0.as_ref().and_then(Mutex::try_lock).is_none_or(|mut watcher| watcher.is_awaited())
+    }
+
     /// Gives a file a second name in place of a rename, if a copy still expects the first. Returns whether it did.
     fn link_if_expected(&self, from: &Path, to: &Path) -> bool {
         let Some(mut watcher) = self.0.as_ref().map(Mutex::lock) else { return false };
