@@ -61,7 +61,7 @@ first.remove(fourth)
 until("the removal", lambda: not works(stolen.replace("stolen", "fourth")))
 first.at("user delete gone")
 until("the deletion", lambda: not works(gone))
-assert "cannot list or revoke" in first.at("doctor --json", None)
+assert first.findings()["unrecorded-certificates"]["severity"] == "warning"
 
 assert works(stolen), "only a new authority ends what was never recorded"
 said = first.at("certificate rotate", 8)

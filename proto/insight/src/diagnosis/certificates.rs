@@ -139,7 +139,7 @@ pub(super) fn of_clients(facts: &ClusterFacts) -> Option<Finding> {
 
 // finding: rotation-unfinished | Warning | A [CA rotation](cluster.md#rotate-the-ca) has started, and is neither
 //     complete nor aborted.
-// finding: unrecorded-certificates | Notice | The CA has signed certificates that the cluster cannot list or revoke,
+// finding: unrecorded-certificates | Warning | The CA has signed certificates that the cluster cannot list or revoke,
 //     so a CA rotation is due.
 pub(super) fn of_authority(facts: &ClusterFacts) -> Option<Finding> {
     let authority = facts.authority.as_ref()?;
@@ -167,7 +167,7 @@ pub(super) fn of_authority(facts: &ClusterFacts) -> Option<Finding> {
     }
     authority.admits_unrecorded.then(|| {
         let cause = "the authority has signed certificates that the cluster cannot list or revoke.";
-        Finding::new("unrecorded-certificates", Severity::Healthy, cause)
+        Finding::new("unrecorded-certificates", Severity::Warning, cause)
             .measured("so a copy of its key, as on a removed machine, still gives all rights")
             .then("To end that, run `cairnctl certificate rotate-ca`.")
     })
