@@ -9,6 +9,7 @@
 //! Never     talks to a cluster.
 
 mod cache;
+mod chain;
 pub(crate) mod joining;
 pub(crate) mod lines;
 pub mod point;
@@ -22,6 +23,7 @@ mod times;
 mod trust;
 
 pub use crate::layout::{catalog, name, object};
+pub use chain::Fork;
 pub use lines::cluster_name;
 pub use scrub::{ScrubReport, scrub_line};
 pub use snapshots_beside::compare_with_snapshots;

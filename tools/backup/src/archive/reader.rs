@@ -5,12 +5,13 @@
 //! Holds     1. the caller gets the point that it asked for, or an error. It never gets an older point in its place;
 //!           2. every object with a fault is named. Another base or another writer's segment may take its place;
 //!           3. an object that a running backup has joined or removed meanwhile is no fault;
-//!           4. all objects of a point are from one history.
+//!           4. all objects of a point are from one history, and no segment beside them has another.
 //! Never     writes to the target.
 
 use super::{
     cache::ObjectCache,
     catalog::{LineCatalog, Route},
+    chain::{ChainCheck, Fork},
     lines::{narrow, reaches},
     name::{ClusterHistory, LineId, ObjectId, ObjectName, Position},
     object::{self, ObjectContent, ObjectDecoder, ObjectFault, ObjectHeader},
@@ -64,6 +65,8 @@ pub enum ReadError {
     Object(ObjectId, ObjectFault),
     /// The marks put the time at this revision, which the route does not have.
     BeforeRoute(i64),
+    /// The timeline has two histories of the point.
+    Forked(Fork),
     Other(BackupError),
 }
 
@@ -272,6 +275,7 @@ impl BackupReader {
                 }
                 Err(ReadError::Object(id, fault)) => self.exclude(id, fault),
                 Err(ReadError::BeforeRoute(revision)) => self.target = Target::Revision(revision),
+                Err(ReadError::Forked(fork)) => return Err(self.explain_fork(fork).await?),
                 Err(ReadError::Other(error)) => return Err(error),
             }
         }
@@ -296,7 +300,7 @@ impl BackupReader {
     }
 
     /// Reads what a route says about the point, except the keys of the base.
-    async fn locate(&self, mut route: Route) -> Result<RestorePoint, ReadError> {
+    pub(super) async fn locate(&self, mut route: Route) -> Result<RestorePoint, ReadError> {
         assert!(self.target.is_reached_by(route.end), "a route that ends at {} lacks the point", route.end);
         let revision = match self.target {
             Target::Revision(revision) => revision,
@@ -319,16 +323,36 @@ impl BackupReader {
         let ids = Vec::from_iter(route.objects().skip(1 + end.compacted_parts.min(route.parts) as usize));
         let mut progress =
             Progress::new("finding the point", ProgressUnit::Things("objects"), ids.len() as u64);
+        let mut chain = ChainCheck::new(route.base.at, revision);
         let mut point =
             RestorePoint::new(route, revision, self.bracket.map(|bracket| bracket.limit()), state);
         let mut objects = pin!(self.read_all(ids, CachePolicy::Store));
-        while let Some((id, _, content)) = objects.try_next().await? {
+        while let Some((id, header, content)) = objects.try_next().await? {
+            chain.note(id, &header, &content);
             for batch in content.batches {
                 point.note(batch).ok_or_else(|| no_content(id))?;
             }
             progress.tick_and_draw(1);
         }
+        self.check_segments_beside(&point.route, chain).await?;
         Ok(point)
+    }
+
+    /// Completes a check that has seen the objects of the route.
+    async fn check_segments_beside(&self, route: &Route, mut chain: ChainCheck) -> Result<(), ReadError> {
+        let mut segments = pin!(self.read_each(chain.segments_beside(route, &self.objects)));
+        while let Some((id, result)) = segments.next().await {
+            match result {
+                Ok((header, content)) => chain.note(id, &header, &content),
+                // The point does not need this segment.
+                Err(ReadError::Object(..)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        match chain.finish() {
+            Some(fork) => Err(ReadError::Forked(fork)),
+            None => Ok(()),
+        }
     }
 
     /// Returns the revision that was current at a time, from the segments around it.

@@ -7,6 +7,7 @@
 
 use super::{
     catalog::{LineCatalog, Route},
+    chain::Fork,
     lines::cluster_name,
     name::{LineId, ObjectId, ObjectName, Position},
     object::ObjectFault,
@@ -73,6 +74,45 @@ impl BackupReader {
         Ok(error)
     }
 
+    pub(super) async fn explain_fork(&mut self, fork: Fork) -> Result<BackupError> {
+        let [one, other] = fork.writers;
+        let mut error = BackupError::damaged(format!(
+            "{}/{} has two histories of revision {}: two copies of a member have written it",
+            self.storage.address, self.line, fork.revision
+        ));
+        if let Some(revision) = self.revision_before_fork(fork).await? {
+            error = error.and_line(format_args!(
+                "the newest point that they share is revision {revision}: use --to {revision}"
+            ));
+        }
+        error = error.and_line("a copy that ran on has a later timeline, which `cairnctl backup list` shows");
+        if one != other {
+            error = error.and_line(format_args!(
+                "to keep one copy's writes, move all objects with -{one:08x} or all with -{other:08x} in their paths \
+                 out of the target"
+            ));
+        }
+        Ok(error)
+    }
+
+    /// A check reaches back only to its base, so the route to an earlier revision may show an earlier fork.
+    async fn revision_before_fork(&mut self, mut fork: Fork) -> Result<Option<i64>> {
+        loop {
+            let revision = fork.revision - 1;
+            self.target = Target::Revision(revision);
+            let Some(route) = self.target.route_in(&self.objects) else { return Ok(None) };
+            match self.locate(route).await {
+                Ok(_) => return Ok(Some(revision)),
+                Err(ReadError::Forked(earlier)) => {
+                    assert!(earlier.revision <= revision, "the search for a fork ends");
+                    fork = earlier;
+                }
+                Err(ReadError::Object(..) | ReadError::BeforeRoute(_)) => return Ok(None),
+                Err(ReadError::Other(error)) => return Err(error),
+            }
+        }
+    }
+
     /// Returns the route of the newest whole base before the target.
     fn last_early_route(&self) -> Option<Route> {
         let (base, parts) = self.objects.whole_bases().rfind(|(base, _)| !self.target.is_before(base.at))?;
@@ -129,7 +169,7 @@ impl BackupReader {
             match checked {
                 Ok(()) => return Ok(Some(route.end)),
                 Err(ReadError::Object(id, fault)) => self.exclude(id, fault),
-                Err(ReadError::BeforeRoute(_)) => unreachable!("no time was searched"),
+                Err(ReadError::BeforeRoute(_) | ReadError::Forked(_)) => unreachable!("no point was located"),
                 Err(ReadError::Other(error)) => return Err(error),
             }
         }

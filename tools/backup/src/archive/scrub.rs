@@ -54,7 +54,7 @@ pub async fn scrub_line(reader: &BackupReader, verified: Option<&Route>) -> Resu
             Err(ReadError::Object(_, ObjectFault::WrongKey(_))) => undecrypted += 1,
             Err(ReadError::Object(_, fault)) => faults.push((id, fault)),
             Err(ReadError::Other(error)) => return Err(error),
-            Err(ReadError::BeforeRoute(_)) => unreachable!("no time was searched"),
+            Err(ReadError::BeforeRoute(_) | ReadError::Forked(_)) => unreachable!("no point was located"),
         }
         progress.tick_and_draw(1);
     }

@@ -199,6 +199,21 @@ pub(crate) async fn off_thread_if_large<T: Send + 'static>(
     Ok(tokio::task::spawn_blocking(work).await?)
 }
 
+/// Like [`check`], but returns only the header, and checks a large object on another thread.
+pub(crate) async fn checked_header(
+    name: ObjectName,
+    object: Bytes,
+) -> Result<Result<ObjectHeader, ObjectFault>> {
+    off_thread_if_large(object.len(), move || check(name, &object).map(|(header, _)| header)).await
+}
+
+/// Returns whether two fingerprints of one revision prove two histories. Either may lack a part.
+pub(crate) fn are_different(one: RevisionFingerprint, other: RevisionFingerprint) -> bool {
+    let has_other_second = one.second.zip(other.second).is_some_and(|(one, other)| one != other);
+    let has_other_change = one.checksum.zip(other.checksum).is_some_and(|(one, other)| one != other);
+    has_other_second || has_other_change
+}
+
 /// Returns a key as a header names it. Stored headers have this spelling.
 fn recipient_name(key: &str) -> String {
     if key.len() <= RECIPIENT_CHARS_MAX {

@@ -16,7 +16,7 @@ use crate::{
     error::{BackupError, Result},
     layout::{
         catalog::{Catalog, LineCatalog},
-        name::{LineId, ObjectName},
+        name::{LineId, ObjectName, Position},
     },
 };
 use bucket::Bucket;
@@ -140,6 +140,13 @@ impl BackupStorage {
             }
             distance = distance.saturating_mul(SEARCH_FACTOR);
         }
+    }
+
+    /// Lists the segments of a timeline whose names do not sort before those that end at `first`.
+    pub(crate) async fn list_segments_from(&self, line: LineId, first: Position) -> Result<LineCatalog> {
+        let folder = format!("{line}/changes/");
+        let mut catalog = self.list(ListRange { first: format!("{folder}{first}"), folder }).await?;
+        Ok(catalog.lines.remove(&line).unwrap_or_default())
     }
 
     async fn list(&self, range: ListRange) -> Result<Catalog> {

@@ -3,14 +3,15 @@
 //!
 //! Owns      the pace of the requests, and their idle timeout.
 //! Holds     1. the feed passes on whole revisions, each once and in order;
-//!           2. it continues only while the cluster has the same history as the last revision that it passed on;
+//!           2. it continues only while the cluster has the same history as the last revision that it passed on,
+//!              and as the segments of other runs;
 //!           3. once the buffer is full, it stops asking. The cluster then keeps nothing for it.
 //! Never     touches the target.
 
 use super::{
     BackupWriter,
     start::{ChainStart, Continuity, SavedEnd},
-    status::Trouble,
+    status::{BackupEvent, Trouble},
 };
 use crate::{
     archive::name::Position,
@@ -52,6 +53,16 @@ impl FeedItem<'_> {
         let state = self.batches.first().and_then(|batch| batch.state.as_ref());
         state.is_some_and(|state| state.has_all_leases && state.access.is_some())
     }
+}
+
+/// Why a chain ends.
+#[derive(Clone, Copy)]
+pub(super) enum FeedEnd {
+    Stopped,
+    /// The cluster has another history, or has compacted the next changes.
+    Broken,
+    /// A copy of the cluster writes the same timeline.
+    Forked,
 }
 
 /// How far the feed has read.
@@ -131,18 +142,22 @@ impl BackupWriter {
         &'b self,
         start: &ChainStart,
         items: UnboundedSender<FeedItem<'b>>,
-    ) -> Result {
+    ) -> Result<FeedEnd> {
         let mut cursor = FeedCursor::after(start.saved);
         let mut heartbeat_at = Instant::now();
         let mut waiter = None;
         loop {
             let began = Instant::now();
+            if let Some(segment) = self.find_unexplained(start.line).await? {
+                self.status.report(BackupEvent::Forked(segment))?;
+                return Ok(FeedEnd::Forked);
+            }
             // These two are read before the request, so that its response is newer than the stop or the base.
             let is_last = self.is_stopping.get();
             waiter = self.segment_waiter.take().or(waiter);
             let response = self.request_until_success(&cursor.request).await?;
             if cursor.end.continuity(start.line, &response) != Continuity::Continues {
-                return Ok(());
+                return Ok(FeedEnd::Broken);
             }
             cursor.advance(response)?;
             self.history_id.set(cursor.end.history_id);
@@ -161,7 +176,7 @@ impl BackupWriter {
             let sent = items.send(FeedItem { batches, to, fingerprint, permit, waiter: waiter.take() });
             let has_caught_up_to_stop = is_last && cursor.is_present;
             if sent.is_err() || has_caught_up_to_stop {
-                return Ok(());
+                return Ok(FeedEnd::Stopped);
             }
             if cursor.is_present && !self.is_stopping.get() {
                 sleep_until(began + self.options.interval).await;
@@ -176,7 +191,7 @@ impl BackupWriter {
         self.buffer.acquire_many(permits).await.expect("nothing closes the buffer")
     }
 
-    async fn request_until_success(&self, request: &ChangesRequest) -> Result<ChangesResponse> {
+    pub(super) async fn request_until_success(&self, request: &ChangesRequest) -> Result<ChangesResponse> {
         loop {
             let response = self.request_changes(request.clone()).await;
             self.status.set_error(Trouble::Cluster, response.as_ref().err())?;
@@ -189,7 +204,9 @@ impl BackupWriter {
 
     /// Asks the same member as before, and after a failure each of the others once.
     pub(super) async fn request_changes(&self, mut request: ChangesRequest) -> Result<ChangesResponse> {
-        request.caller = self.options.writer;
+        if request.caller == 0 {
+            request.caller = self.options.writer;
+        }
         request.backup = Some(self.status.facts(self.target.clone()));
         for _ in 0..self.cluster.members() {
             if let Ok(response) = self.request_once(request.clone()).await {

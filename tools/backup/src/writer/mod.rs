@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Follows a cluster, and uploads its changes and now and then a base.
 //!
-//! Three parts run side by side. `feed` asks the cluster for changes, `upload` writes them as segments, and `survey`
-//! has bases written, joins segments and thins the timeline. They work on one *chain*, which lasts until the cluster's
-//! history breaks.
+//! Four parts run side by side. `feed` asks the cluster for changes, `upload` writes them as segments, `survey` has
+//! bases written, joins segments and thins the timeline, and `rivals` lists the segments of other runs. They work on
+//! one *chain*, which lasts until the cluster's history breaks or forks.
 //!
 //! Owns      the options, the sequence of chains, and the stop.
 //! Holds     1. after the first contact with the cluster and the target, no failure of either ends the backup;
@@ -13,6 +13,7 @@
 mod bases;
 mod feed;
 mod join;
+mod rivals;
 mod start;
 mod status;
 mod survey;
@@ -28,6 +29,7 @@ use crate::{
 };
 use cairn_insight::{BaseResponse, ChangesRequest, ChangesResponse, ClockStep};
 use futures_util::{future::LocalBoxFuture, stream::LocalBoxStream};
+use rivals::RivalSegments;
 use status::BackupStatus;
 use std::{
     cell::{Cell, RefCell},
@@ -113,6 +115,7 @@ pub struct BackupWriter {
     clock_steps_of_base: RefCell<Vec<ClockStep>>,
     /// `bases` sets this. `feed` then passes on its next response as a segment, also if nothing has changed.
     segment_waiter: Cell<Option<oneshot::Sender<()>>>,
+    rivals: RefCell<RivalSegments>,
     is_stopping: Cell<bool>,
     /// How many requests for changes have failed since the last response.
     feed_failures: Cell<usize>,
@@ -140,6 +143,7 @@ impl BackupWriter {
             clock_steps: RefCell::default(),
             clock_steps_of_base: RefCell::default(),
             segment_waiter: Cell::default(),
+            rivals: RefCell::default(),
             is_stopping: Cell::default(),
             feed_failures: Cell::default(),
             feed_latency: Cell::default(),
@@ -159,20 +163,22 @@ impl BackupWriter {
         loop {
             self.history_id.set(start.saved.history_id);
             self.clock_steps_of_base.take();
+            self.rivals.take();
             self.status.begin_chain(start.line, start.saved.at.revision)?;
             // `buffer` bounds this queue.
             let (sender, receiver) = mpsc::unbounded_channel();
             let saving = async { tokio::try_join!(self.feed(&start, sender), self.upload(&start, receiver)) };
-            tokio::select! {
+            let (end, ()) = tokio::select! {
                 biased;
-                saved = saving => saved.map(drop)?,
-                failed = LineKeeper::new(self, &start).run() => failed?,
-            }
+                saved = saving => saved?,
+                Err(error) = LineKeeper::new(self, &start).run() => return Err(error),
+                () = self.list_rivals(&start) => unreachable!("it never ends"),
+            };
             if self.is_stopping.get() {
                 return Ok(());
             }
             self.status.set_error(Trouble::Base, None)?;
-            start = self.find_next_start().await?;
+            start = self.find_next_start(end).await?;
         }
     }
 

@@ -10,7 +10,7 @@
 
 use super::{
     BackupWriter,
-    feed::RETRY_PAUSE,
+    feed::{FeedEnd, RETRY_PAUSE},
     status::{BackupEvent, Trouble},
 };
 use crate::{
@@ -52,12 +52,16 @@ pub(super) enum Continuity {
     OtherHistory,
 }
 
-fn history_of(response: &ChangesResponse) -> ClusterHistory {
+pub(super) fn history_of(response: &ChangesResponse) -> ClusterHistory {
     let history_id = if planted("history-told-by-the-last-write") { None } else { response.history_id };
     ClusterHistory { cluster_id: response.cluster_id, history_id }
 }
 
 impl SavedEnd {
+    pub(super) fn of_segment(to: Position, header: &ObjectHeader) -> SavedEnd {
+        SavedEnd { at: to, fingerprint: header.last, history_id: header.history_id }
+    }
+
     pub(super) fn continuity(&self, line: LineId, response: &ChangesResponse) -> Continuity {
         let cluster = history_of(response);
         if cluster.cluster_id != line.cluster_id || !cluster.may_have_written(self.history_id) {
@@ -73,24 +77,28 @@ impl SavedEnd {
         let Some((saved, now)) = self.fingerprint.zip(response.after) else {
             return Continuity::OtherHistory;
         };
-        let same_second = saved.second.zip(now.second).map(|(saved, now)| saved == now);
-        let same_change = saved.checksum.zip(now.checksum).map(|(saved, now)| saved == now);
+        if object::are_different(saved, now) {
+            return Continuity::OtherHistory;
+        }
+        let has_same_second = saved.second.is_some() && now.second.is_some();
         let has_same_id = self.history_id != 0 && cluster.history_id.is_some();
-        match (same_second, same_change, &response.batch) {
-            (Some(false), ..) | (_, Some(false), _) => Continuity::OtherHistory,
+        match response.batch {
+            Some(_) => Continuity::Continues,
+            None if has_same_second || has_same_id => Continuity::Gap,
             // The changes are gone, and neither a time nor an id shows that they were ours.
-            (None, _, None) if !has_same_id => Continuity::OtherHistory,
-            (.., None) => Continuity::Gap,
-            (.., Some(_)) => Continuity::Continues,
+            None => Continuity::OtherHistory,
         }
     }
 }
 
 impl BackupWriter {
-    /// Like [`BackupWriter::find_start`], but tries until it succeeds.
-    pub(super) async fn find_next_start(&self) -> Result<ChainStart> {
+    /// Finds the start of the chain after one that has ended. Tries until it succeeds.
+    pub(super) async fn find_next_start(&self, end: FeedEnd) -> Result<ChainStart> {
         loop {
-            let start = self.find_start().await;
+            let start = match end {
+                FeedEnd::Forked => self.leave_line().await,
+                FeedEnd::Broken | FeedEnd::Stopped => self.find_start().await,
+            };
             self.status.set_error(Trouble::Start, start.as_ref().err())?;
             if start.is_ok() {
                 return start;
@@ -126,6 +134,11 @@ impl BackupWriter {
         self.begin_line(&lines, forked_history_id).await
     }
 
+    /// The newest segment of a forked timeline may be this run's own, so [`BackupWriter::find_start`] would continue it.
+    async fn leave_line(&self) -> Result<ChainStart> {
+        self.begin_line(&self.storage.lines().await?, self.history_id.get()).await
+    }
+
     /// Returns the end and the header of the first of these segments that has no fault.
     async fn newest_sound(
         &self,
@@ -150,7 +163,7 @@ impl BackupWriter {
         header: &ObjectHeader,
         now: &ChangesResponse,
     ) -> Result<Option<ChainStart>> {
-        let mut saved = SavedEnd { at, fingerprint: header.last, history_id: header.history_id };
+        let mut saved = SavedEnd::of_segment(at, header);
         let response = self
             .request_changes(ChangesRequest { after_revision: at.revision, ..Default::default() })
             .await?;

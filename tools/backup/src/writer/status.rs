@@ -23,6 +23,8 @@ pub type EventHandler = Box<dyn Fn(BackupEvent<'_>) -> Result>;
 pub enum BackupEvent<'e> {
     /// The cluster continues no history in the target.
     NewLine(LineId),
+    /// Another run has saved this segment, and the cluster's history does not explain it.
+    Forked(ObjectName),
     /// A chain begins with the changes after `revision`.
     Following {
         line: LineId,

@@ -229,8 +229,7 @@ impl<'b> LineKeeper<'b> {
         let name = ObjectName(self.line, id);
         let Some(object) = self.backup.storage.get(name).await? else { return Ok(None) };
         let bytes = object.len();
-        let check = move || object::check(name, &object).map(|(header, _)| header);
-        match object::off_thread_if_large(bytes, check).await? {
+        match object::checked_header(name, object).await? {
             Ok(header) => Ok(Some((header, bytes))),
             Err(fault) => self.note_damage(id, &fault).map(|()| None),
         }

@@ -9,6 +9,7 @@
 //! Never     opens a file or a socket.
 
 mod clock;
+mod clones;
 mod cluster;
 mod growth;
 mod history;
@@ -100,7 +101,11 @@ fn a_seed_always_plays_the_same() {
 fn the_model_finds_each_planted_mistake() {
     let mut missed = Vec::new();
     for (name, _) in mutants::ALL.iter().filter(|(name, _)| is_wanted(name)) {
-        if search_for_planted(name, "backups", || play(0..SEEDS_PER_MISTAKE_MAX).map(drop)).is_none() {
+        let search = || {
+            clones::change_recipients();
+            play(0..SEEDS_PER_MISTAKE_MAX).map(drop)
+        };
+        if search_for_planted(name, "backups", search).is_none() {
             missed.push(name);
         }
     }

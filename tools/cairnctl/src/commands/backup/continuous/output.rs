@@ -65,6 +65,11 @@ impl BackupOutput {
                 fields.optional("line", line.to_string()),
                 format!("this cluster continues no history in the target, so it begins the line {line}"),
             ),
+            BackupEvent::Forked(segment) => self.line(
+                "forked",
+                fields.optional("object", segment.to_string()),
+                format!("a copy of this cluster has saved other changes as {segment}, so a new line follows"),
+            ),
             BackupEvent::Following { line, revision } => self.line(
                 "following",
                 fields.optional("line", line.to_string()).field("revision", revision),
