@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime};
 
+use cairn_proto::etcdserverpb::StatusRequest;
 use cairn_tests::process::ChildGuard;
 use cairn_tests::server::{Program, Server, free_ports};
 use cairn_tests::tools;
@@ -84,6 +85,32 @@ async fn a_schedule_outlives_its_member_and_counts_the_failures() {
     assert_eq!(metric("cairn_backup_files"), 2);
     server.restart().await;
     running.says("saved and checked");
+}
+
+#[tokio::test]
+async fn without_a_quorum_only_etcdctl_and_a_flag_save_a_snapshot() {
+    let mut members = Vec::from_iter((0..2).map(|_| Server::idle(Program::cairn())));
+    Server::found_cluster(&mut members).await;
+    members[1].kill();
+    let maintenance = members[0].client().await.maintenance;
+    until("the member has no leader", async || {
+        maintenance.clone().status(StatusRequest {}).await.is_ok_and(|status| status.get_ref().leader == 0)
+    })
+    .await;
+    let dir = tempfile::tempdir().expect("a directory");
+    let at = format!("--endpoints={}", members[0].url());
+    let save = format!("{at} snapshot save {}/stale.db", dir.path().display());
+    let backup = format!("{at} backup {}", dir.path().display());
+    for (line, status) in [(&save, 5), (&backup, 1)] {
+        refused(line, status, "the member has no leader\nits snapshot may lack acknowledged writes");
+    }
+    assert_eq!(files(dir.path()), [] as [PathBuf; 0]);
+
+    // A linearizable read gives up only after 7 s.
+    cairnctl(&format!("{save} --consistency=s --command-timeout=6s"));
+    let etcdctl = dir.path().join("etcdctl");
+    std::os::unix::fs::symlink(tools::cairnctl(), &etcdctl).expect("ours");
+    must(&etcdctl, &format!("{save} --command-timeout=6s"));
 }
 
 /// Returns the backups in a directory, without the notes that hold some.

@@ -19,7 +19,7 @@ use cairn_core::Version;
 use cairn_engine_tool::tasks::{SnapshotError, SnapshotFile};
 use cairn_etcd::{self, EtcdDatabase, bbolt::Database};
 use cairn_mvcc::KvRef;
-use cairn_proto::etcdserverpb as pb;
+use cairn_proto::{errors, etcdserverpb as pb};
 use sha2::{Digest as _, Sha256};
 use std::{
     collections::BTreeSet,
@@ -37,6 +37,30 @@ impl From<SnapshotError> for Failure {
 
 fn failed(what: &str, error: &dyn std::error::Error) -> Failure {
     Failure::new(FailureCode::Interrupted, format!("{what} ({error})"))
+}
+
+/// Returns once the member has every acknowledged write, so that its next snapshot has them too.
+///
+/// # Errors
+/// At once if the member knows no leader.
+pub(crate) async fn catch_up(client: &Client) -> Outcome<pb::ResponseHeader> {
+    let status = client.soon(client.maintenance().status(pb::StatusRequest {})).await?;
+    if status.leader == 0 {
+        return Err(Failure::transient("the member has no leader"));
+    }
+    client.now().await
+}
+
+/// Adds the command that accepts a stale snapshot to a failure of [`catch_up`].
+pub(crate) fn offer_stale_snapshot(failure: Failure) -> Failure {
+    let refusals = [errors::AUTH_FAILED, errors::PERMISSION_DENIED, errors::USER_EMPTY];
+    if refusals.into_iter().any(|error| failure.is(error)) {
+        return failure;
+    }
+    failure.and_line(
+        "its snapshot may lack acknowledged writes: ask another member, or accept that with\n  \
+         cairnctl snapshot save FILE --consistency=s --endpoints=MEMBER",
+    )
 }
 
 /// Writes a member's snapshot to a file, and compares it with its checksum. Returns the version that the member names.

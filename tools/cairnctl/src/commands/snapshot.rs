@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `snapshot`: a member's data in a file, and what is in it.
 
-use super::{CommandAction, CommandSpec, Invocation, migrate::any_member, restore};
+use super::{CommandAction, CommandSpec, Invocation, kv::is_serializable, restore};
 use crate::{
-    connect::{Client, Connector},
+    connect::{Client, Connector, Endpoint},
     failure::{Failure, FailureCode, Outcome},
-    flags::{FlagSpec, text},
+    flags::{FlagSpec, joined, text},
     image::{self, PartialFile, SnapshotStatus, inspect},
     json::Object,
     log,
@@ -18,6 +18,7 @@ use cairn_core::{Version, quota::exceeded_quota};
 use cairn_engine_tool::tasks::SnapshotFile;
 use cairn_etcd::OLDEST;
 use cairn_proto::etcdserverpb::StatusRequest;
+use futures_util::future::select_ok;
 use std::{
     fs::File,
     io::{self, IsTerminal as _},
@@ -27,6 +28,10 @@ use std::{
 
 pub(super) const STORAGE_VERSION: &[FlagSpec] =
     &[text("storage-version", "", "Write the snapshot for an older etcd: 3.4, 3.5 or 3.6").own()];
+
+const CONSISTENCY: FlagSpec =
+    text("consistency", "l", "l: refuse a snapshot that may lack writes; s: save it, as without quorum")
+        .own();
 
 pub(super) const STATUS: CommandSpec = CommandSpec {
     name: "status",
@@ -41,7 +46,7 @@ pub(super) const COMMANDS: &[CommandSpec] = &[
         name: "save",
         arguments: "<filename, or - for standard output>",
         about: "Stores an etcd node backend snapshot to a given file",
-        flags: STORAGE_VERSION,
+        flags: &joined::<2>(&[CONSISTENCY], STORAGE_VERSION),
         run: CommandAction::Leaf(|call| Box::pin(save(call))),
     },
     STATUS,
@@ -84,10 +89,12 @@ async fn save(call: Invocation) -> Outcome {
     }
     let interrupted = |error: Failure| Failure { code: FailureCode::Interrupted, ..error };
     let mut connector = Connector::new(&call.values)?;
-    if connector.endpoints.len() > 1 && !stands_in() && call.values.typed("endpoints").is_none() {
-        // A context has all members. One that answers this read has every acknowledged write.
-        let (client, _) = any_member(&connector).await?;
-        connector.endpoints = client.channel.endpoints().to_vec();
+    // etcd's recovery saves the snapshot of a member without a quorum.
+    let must_be_current = !stands_in() && !is_serializable(&call.values)?;
+    let has_context = connector.endpoints.len() > 1 && call.values.typed("endpoints").is_none();
+    if must_be_current && has_context {
+        let current = current_member(&connector).await.map_err(image::offer_stale_snapshot);
+        connector.endpoints = vec![current.map_err(interrupted)?];
     }
     let [endpoint] = connector.endpoints.as_slice() else {
         let names: Vec<&str> = connector.endpoints.iter().map(|endpoint| endpoint.name()).collect();
@@ -97,6 +104,9 @@ async fn save(call: Invocation) -> Outcome {
         ));
     };
     let fetch = async |client: Client| -> Outcome<String> {
+        if must_be_current {
+            image::catch_up(&client).await.map_err(image::offer_stale_snapshot).map_err(interrupted)?;
+        }
         if is_streamed {
             let stdout = File::from(io::stdout().as_fd().try_clone_to_owned()?);
             return image::fetch(&client, &stdout).await.map_err(interrupted);
@@ -136,6 +146,16 @@ async fn save(call: Invocation) -> Outcome {
     }
     print::line(format!("Snapshot saved at {to}"))?;
     if version.is_empty() { Ok(()) } else { print::line(format!("Server version {version}")) }
+}
+
+/// Returns the first member that shows that it has every acknowledged write.
+async fn current_member(connector: &Connector) -> Outcome<Endpoint> {
+    let catch_up = async |endpoint: &Endpoint| {
+        image::catch_up(&connector.connect_to(endpoint).await?).await?;
+        Ok(endpoint.clone())
+    };
+    let attempts = connector.endpoints.iter().map(|endpoint| Box::pin(catch_up(endpoint)));
+    select_ok(attempts).await.map(|(endpoint, _)| endpoint)
 }
 
 /// Says so if an etcd would find the snapshot too large, although the member's store fits.

@@ -19,11 +19,9 @@ use cairn_host::net::transport::body::WhenUnread;
 use cairn_member::{Member, MemberStatus};
 use cairn_proto::{errors, etcdserverpb::*};
 use futures_util::{TryStreamExt as _, stream};
+use std::time::Duration;
 use tonic::{Request, Response};
 use tracing::{info, warn};
-
-/// A snapshot waits through at most this many leader changes.
-const CATCH_UP_ATTEMPTS: u32 = 3;
 
 pub(super) struct MaintenanceService;
 
@@ -58,7 +56,7 @@ service!(
         /// Streams the store to a client (SN-1 to SN-3). The member makes the messages.
         async fn snapshot(&self, request: Request<SnapshotRequest>) -> ServiceResult<DetachedStream<SnapshotResponse>> {
             let call = authorize(&request)?;
-            catch_up(&call.member).await?;
+            catch_up(&call.api, &call.member).await?;
             let mut chunks = call.member.snapshot().await.map_err(RpcStatus::from)?;
             let chunks = stream::poll_fn(move |context| chunks.poll_recv(context)).err_into();
             respond_with_stream(WhenUnread::End, measure_snapshot(call.api.metrics.clone(), chunks))
@@ -107,15 +105,20 @@ fn status_response(options: &DaemonOptions, status: &MemberStatus, header: Respo
 }
 
 /// Waits until the member has every acknowledged write. A member without a quorum sends what it has (SN-6).
-async fn catch_up(member: &Member) -> Result<(), RpcStatus> {
-    for _ in 0..CATCH_UP_ATTEMPTS {
-        match member.linearize().await {
-            Err(errors::LEADER_CHANGED) => {}
-            Err(errors::TIMEOUT) if !member.has_leader() => return Ok(()),
-            result => return Ok(result?),
-        }
+async fn catch_up(api: &ApiState, member: &Member) -> Result<(), RpcStatus> {
+    tokio::select! {
+        result = member.catch_up() => Ok(result?),
+        () = wait_until_leaderless(api, member) => Ok(()),
     }
-    Err(errors::LEADER_CHANGED.into())
+}
+
+/// An election is no loss of the quorum, so a member that has had a leader lately gets an election timeout for one.
+async fn wait_until_leaderless(api: &ApiState, member: &Member) {
+    let mut is_leaderless = *api.leaderless().borrow() && !member.has_leader();
+    while !is_leaderless {
+        tokio::time::sleep(Duration::from_millis(api.options().election_ms)).await;
+        is_leaderless = !member.has_leader();
+    }
 }
 
 pub(super) async fn defragment(api: &ApiState, member: &Member) -> Result<DefragmentResponse, RpcStatus> {

@@ -122,7 +122,7 @@ impl<'a> BackupJob<'a> {
     /// Saves and checks one backup. Returns its name, its content and its size.
     async fn save(&self, endpoint: &Endpoint) -> Outcome<(String, BackupContent, u64)> {
         let client = self.connector.connect_to(endpoint).await?;
-        let now = client.now().await?;
+        let now = image::catch_up(&client).await.map_err(image::offer_stale_snapshot)?;
         let part = PartialFile::begin(&self.backup_dir.dir.join(directory::UNCHECKED))?;
         image::fetch(&client, &part.file).await?;
         let name = folder::name(now.cluster_id);

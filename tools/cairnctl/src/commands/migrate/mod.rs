@@ -14,8 +14,6 @@ mod target;
 mod to_etcd;
 mod verify;
 
-pub(super) use sides::any_member;
-
 use super::{CommandAction, CommandSpec, restore};
 use crate::{
     flags::{FlagSpec, duration, joined, number, switch, text},
