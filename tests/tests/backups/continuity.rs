@@ -110,7 +110,9 @@ async fn an_outage_is_bridged_by_the_buffer_and_beyond_it_leaves_a_gap_that_is_t
     tool.run(&format!("restore b --to={}", compacted - 1))
         .await
         .fails(7, &["were never saved", &format!("--to {}", before.1)]);
-    tool.ok("backup verify b").await;
+    let lost = format!("revisions {} to {} cannot be restored", before.1 + 1, compacted - 1);
+    tool.run("backup verify b").await.fails(7, &[&lost, &format!("add --to {compacted}")]);
+    tool.ok(&format!("backup verify b --to={compacted}")).await;
 
     let metrics =
         Command::new("curl").args(["-s", "--noproxy", "*", &format!("127.0.0.1:{port}/metrics")]).output();

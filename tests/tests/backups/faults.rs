@@ -104,6 +104,11 @@ async fn verify_finds_damage_that_only_an_earlier_point_has() {
     until(has_new_base, || "there is no second base".to_owned()).await;
     drop(backup);
     tool.ok("backup verify damaged --offline").await;
+    let has_revision_4 = |path: &PathBuf| path.to_string_lossy().contains("changes/0000000000000000004-");
+    let segment = files(&tool.path("damaged")).into_iter().find(has_revision_4).expect("a segment");
+    fs::rename(&segment, tool.path("segment")).expect("it is ours");
+    tool.run("backup verify damaged --offline").await.fails(7, &["revisions 4 to ", "cannot be restored"]);
+    fs::rename(tool.path("segment"), segment).expect("it is ours");
     fs::write(&first_part, "<html>Service unavailable</html>").expect("it is ours");
     tool.run("backup verify damaged --offline").await.fails(7, &["000001.part", "can still be restored"]);
 }
@@ -132,14 +137,16 @@ async fn an_older_base_takes_the_place_of_a_faulty_one() {
 
     // The second base has several parts, and history in the last of them.
     fill(&member, "bulk/", 2000, 10_000).await;
-    tool.ok(&format!("compaction {}", tool.put("k compacted").await - 5)).await;
+    let newest = tool.put("k compacted").await;
+    tool.ok(&format!("compaction {}", newest - 5)).await;
     let backup = tool.spawn("backup sound --continuous --base-every=1ms --interval=3s", "backup.log");
     tool.wait_until_saved("sound").await;
     drop(backup);
     let backup = tool.spawn("backup sound --continuous --base-every=1ms", "second.log");
     backup.wait_for("saved a base").await;
     drop(backup);
-    let sound = tool.ok("backup verify sound").await;
+    // The compaction may have left a gap before this point.
+    let sound = tool.ok(&format!("backup verify sound --to={newest}")).await;
     let end = in_a_copy(&tool, ".end");
     fs::write(end.with_file_name("000002.part"), "").expect("it is ours");
     let verified = tool.run("backup verify damaged").await;

@@ -109,15 +109,16 @@ async fn each_command_takes_each_kind_of_backup() {
     put_keys(&member).await;
     let mut tool = Cairnctl::new([&member]);
     tool.variables = s3::variables(s3.port);
-    let mut table = format!("{:19}  {}\n", "", COMMANDS.join("  "));
-    for (kind, place) in make_backups(&tool, &member, &etcd).await {
-        table += &format!("{kind:19}");
-        for command in COMMANDS {
+    let backups = make_backups(&tool, &member, &etcd).await;
+    let mut rows = backups.map(|(kind, _)| format!("{kind:19}"));
+    // The last command writes, and the backups are then no longer current.
+    for command in COMMANDS {
+        for (row, (_, place)) in rows.iter_mut().zip(backups) {
             let cell = if takes(&tool, command, place).await { "yes" } else { "NO" };
-            table += &format!("  {cell:0$}", command.len());
+            *row += &format!("  {cell:0$}", command.len());
         }
-        table += "\n";
     }
+    let table = format!("{:19}  {}\n{}", "", COMMANDS.join("  "), rows.join("\n"));
     println!("{table}");
     assert!(!table.contains("NO"));
 }

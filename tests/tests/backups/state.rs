@@ -56,6 +56,8 @@ async fn verify_compares_the_users_too() {
     tool.start_backup("b", "").await.stop();
     tool.ok("role add later").await;
     let verified = tool.run("backup verify b").await;
+    assert!(verified.code == 8 && verified.err.contains("the backup is behind"), "{verified:?}");
+    let verified = tool.run("backup verify b --to=2").await;
     assert!(
         verified.code == 0 && verified.err.contains("users, roles and limits were not compared"),
         "{verified:?}"

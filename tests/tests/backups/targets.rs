@@ -66,6 +66,7 @@ async fn snapshots_beside_a_continuous_backup_are_compared_with_it_and_verified(
     let chosen = tool.run(&format!("restore b --data-dir=new --line={line}")).await;
     assert!(chosen.code == 0 && chosen.err.contains(newer), "{}", chosen.err);
 
+    tool.start_backup("b", "").await.stop();
     tool.ok("backup verify b").await;
     let older_file = tool.path("b").join(older);
     let mut bytes = fs::read(&older_file).expect("it is there");

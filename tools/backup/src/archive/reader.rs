@@ -128,7 +128,7 @@ pub struct BackupReader {
     pub(super) target: Target,
     bracket: Option<TimeBracket>,
     /// The newest position of the timeline when it was first listed, also if its objects cannot be read.
-    pub(super) listed_end: Position,
+    pub listed_end: Position,
     /// The highest revision in any timeline of the target.
     pub(super) highest_revision: i64,
     /// The other timelines that have the goal.
@@ -214,7 +214,10 @@ impl BackupReader {
     }
 
     /// A fault here is reported only if the point needs that object.
-    async fn first_sound_header(&self, ids: impl Iterator<Item = ObjectId>) -> Result<Option<ObjectHeader>> {
+    pub(super) async fn first_sound_header(
+        &self,
+        ids: impl Iterator<Item = ObjectId>,
+    ) -> Result<Option<ObjectHeader>> {
         for id in ids.take(NEWEST_TRIED_MAX) {
             let name = ObjectName(self.line, id);
             let Some(object) = self.storage.get(name).await? else { continue };

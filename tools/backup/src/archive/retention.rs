@@ -17,6 +17,7 @@ use super::{
 use crate::mutants::planted;
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
     time::Duration,
 };
 
@@ -53,8 +54,7 @@ impl ThinningPolicy {
     /// Returns the objects that may go. A base's end comes before its parts.
     pub fn expired(self, line: &LineCatalog, live_bytes: &LiveBytes) -> Vec<ObjectId> {
         let old_bases = self.old_bases(line);
-        let is_loss = |pair: &&[BaseId]| shows_loss(line, live_bytes, pair[0], pair[1]);
-        let losses = Vec::from_iter(old_bases.windows(2).filter(is_loss).map(|pair| [pair[0], pair[1]]));
+        let losses = losses_among(line, live_bytes, &old_bases);
         let mut bases = abandoned_bases(line);
         bases.extend(self.thin(&old_bases, losses.as_flattened()));
         if let Some(anchor) = old_bases.last() {
@@ -67,11 +67,7 @@ impl ThinningPolicy {
         };
         let mut expired = Vec::from_iter(bases.into_iter().flat_map(objects));
         if let Some(anchor) = old_bases.last() {
-            // The next run of the command recognises the history of a line by its newest segment.
-            let before_newest = line.segments.keys().rev().skip(1).rev();
-            let unused =
-                before_newest.filter(|segment| is_before(segment, anchor.at) && !is_held(segment, &losses));
-            expired.extend(unused.copied().map(ObjectId::Segment));
+            expired.extend(unused_segments(line, *anchor, &losses).map(ObjectId::Segment));
         }
         if let Some(newest) = line.segments.keys().next_back() {
             assert!(
@@ -99,6 +95,45 @@ impl ThinningPolicy {
         }
         expired
     }
+}
+
+/// Returns the revisions that cannot be restored, although retention has not given them up.
+///
+/// A target does not record its policy. But retention leaves no unused segment before the base with which its window
+/// begins. So the window begins no later than the last base for which that is true, and has no hole from there on.
+pub(crate) fn lost_revisions(line: &LineCatalog, live_bytes: &LiveBytes) -> Vec<RangeInclusive<i64>> {
+    let bases = Vec::from_iter(line.whole_bases().map(|(base, _)| base));
+    let losses = losses_among(line, live_bytes, &bases);
+    let may_begin_window = |base: &&BaseId| unused_segments(line, **base, &losses).next().is_none();
+    let Some(first) = bases.first() else { return Vec::new() };
+    let anchor = bases[1..].iter().take_while(may_begin_window).last().unwrap_or(first);
+    let mut lost = Vec::new();
+    let mut reached = anchor.at.revision;
+    for span in line.spans() {
+        lost.push(reached + 1..=span.from.revision - 1);
+        reached = reached.max(span.to.revision);
+    }
+    lost.push(reached + 1..=line.newest().unwrap_or_default().revision);
+    lost.retain(|revisions| !revisions.is_empty());
+    lost
+}
+
+/// Returns the segments that no point needs if the window begins with `anchor`.
+fn unused_segments(
+    line: &LineCatalog,
+    anchor: BaseId,
+    losses: &[[BaseId; 2]],
+) -> impl Iterator<Item = SegmentId> {
+    let mut segments = line.segments.keys().copied();
+    // The next run of the command recognises the history of a line by its newest segment.
+    segments.next_back();
+    segments.filter(move |segment| is_before(segment, anchor.at) && !is_held(segment, losses))
+}
+
+/// Returns the neighbours among `bases` between which most of the keys were lost.
+fn losses_among(line: &LineCatalog, live_bytes: &LiveBytes, bases: &[BaseId]) -> Vec<[BaseId; 2]> {
+    let is_loss = |pair: &&[BaseId]| shows_loss(line, live_bytes, pair[0], pair[1]);
+    bases.windows(2).filter(is_loss).map(|pair| [pair[0], pair[1]]).collect()
 }
 
 /// Returns the newest end of a segment after which the backup has run for `age`.
@@ -176,6 +211,7 @@ mod tests {
         let policy = ThinningPolicy { window: Duration::from_secs(window_h * 3600), days };
         policy.expired(&line, live_bytes).into_iter().for_each(|id| line.remove(id));
         assert_eq!(policy.expired(&line, live_bytes), [], "a second run removes nothing more");
+        assert_eq!(lost_revisions(&line, live_bytes), [], "what retention removes is not lost");
         spans(&line).into_iter().map(|(from, to)| (from / HOUR, to / HOUR)).collect()
     }
 
@@ -185,6 +221,18 @@ mod tests {
         assert_eq!(thinned(50, 2), [(162, 162), (180, 180), (186, 240)]);
         assert_eq!(thinned(200, 0), [(18, 18), (30, 30), (36, 240)]);
         assert_eq!(thinned(0, 1), [(0, 240)]);
+    }
+
+    #[test]
+    fn a_hole_that_retention_has_not_made_is_a_loss() {
+        let lost = |bases: &[i64], segments: &[(i64, i64)]| {
+            lost_revisions(&line(bases, segments), &LiveBytes::new())
+        };
+        assert_eq!(lost(&[1, 9], &[(1, 3), (4, 8), (8, 12)]), [4..=8]);
+        assert_eq!(lost(&[1, 9], &[(4, 8), (8, 12)]), [2..=8]);
+        assert_eq!(lost(&[1, 9], &[(1, 3), (9, 12)]), [4..=8]);
+        assert_eq!(lost(&[1], &[(1, 3), (9, 12)]), [4..=12]);
+        assert_eq!(lost(&[1, 9], &[(8, 12)]), [], "retention may have left only the first base");
     }
 
     #[test]

@@ -14,6 +14,7 @@ use cairn_backup::{
         name::LineId,
         object::{ObjectDecoder, ObjectEncoder},
         reader::{BackupReader, ReadOptions},
+        scrub_line,
     },
     files::Pairs,
     moment::Moment,
@@ -98,9 +99,16 @@ impl Scene {
         Ok(reader.read_pairs(None, |_| true).await?.1)
     }
 
+    async fn is_forked(&self, line: LineId) -> bool {
+        let options = ReadOptions { line: Some(line), ..ReadOptions::default() };
+        let reader = BackupReader::open(self.target.near(), options).await.expect("it lists");
+        scrub_line(&reader, None).await.expect("it reads").forked_revision.is_some()
+    }
+
     async fn assert_is_saved(&self, history: &SharedHistory) {
         let saved = self.read(line_of(history), None).await.expect("its timeline is whole");
         assert_eq!(saved, *history.borrow().last().state.pairs);
+        assert!(!self.is_forked(line_of(history)).await);
         assert!(self.backups.iter().all(|backup| !backup.is_finished()));
     }
 }
@@ -164,6 +172,7 @@ fn a_cluster_and_its_clone_part_ways_and_no_restore_mixes_them() {
             assert_ne!(line_of(history), shared_line);
             scene.assert_is_saved(history).await;
         }
+        assert!(scene.is_forked(shared_line).await);
         let refusal = scene.read(shared_line, None).await.expect_err("it has two histories");
         assert_eq!(refusal.kind(), ErrorKind::Damaged);
         let text = refusal.to_string();

@@ -4,8 +4,9 @@
 //! Owns      the comparison, and its exit code.
 //! Holds     exit code 0 means that every object of the point is intact and, unless `--offline` is given, that the
 //!           store has the cluster's `HashKV`. It also has the cluster's users, roles, limits and leases, unless those
-//!           have changed since the point. Without `--to`, the objects of all earlier points are intact too, and
-//!           without `--line` those of all timelines. So are the other snapshots in a directory.
+//!           have changed since the point. Without `--to`, the point has all that the cluster had when the command
+//!           began, and each earlier point that retention keeps has intact objects; without `--line`, in all
+//!           timelines. The other snapshots in a directory are intact too, and none is held.
 //! Never     leaves its store behind, unless it is killed.
 
 use super::source::{file_of, open_reader, refuse_flags, warn_of_faults};
@@ -22,7 +23,7 @@ use crate::{
 use cairn_backup::{
     archive::{
         ScrubReport,
-        name::LineId,
+        name::{LineId, Position},
         point::{RestorePoint, is_same_access},
         reader::{BackupReader, ReadError},
         rebuild::RebuiltPoint,
@@ -42,7 +43,9 @@ use cairn_proto::{errors, etcdserverpb::HashKvResponse};
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
+    time::Duration,
 };
+use tokio::time::{Instant, sleep};
 
 pub(super) const FLAGS: &[FlagSpec] = &[
     text("to", "", "Verify: the revision or time to restore (default: the latest)"),
@@ -51,6 +54,9 @@ pub(super) const FLAGS: &[FlagSpec] = &[
 ];
 
 const FAULTS_SHOWN_MAX: usize = 10;
+/// A running backup saves a change within this time. Its interval is at most 3 s.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+const CATCH_UP_PAUSE: Duration = Duration::from_millis(500);
 const COMPACTED: &str = "the cluster has compacted it, so nothing was compared";
 const OTHER_HISTORY: &str = "the cluster has another history, so nothing was compared";
 const OFFLINE: &str = "no cluster was compared";
@@ -66,12 +72,24 @@ struct Verification {
     state: StateComparison,
 }
 
+/// What keeps a backup from being whole and current, although its point restores.
+#[derive(Default)]
+struct Defects {
+    faulty_objects: usize,
+    /// The ranges of revisions that cannot be restored.
+    gaps: usize,
+    is_behind: bool,
+    has_held_snapshot: bool,
+}
+
 /// The names of what is not a key, and is not as in the cluster.
 #[derive(Default)]
 struct StateComparison {
     different: Vec<&'static str>,
     /// The cluster has no history of these, and has changed them after the point.
     changed_since: Vec<&'static str>,
+    /// More than its leases differs.
+    has_changed_access: bool,
 }
 
 impl StateComparison {
@@ -83,11 +101,13 @@ impl StateComparison {
         let mut access = now.access.clone().unwrap_or_default();
         let registry = std::mem::replace(&mut access.registry, point.access.registry.clone());
         let has_access = is_same_access(&access, &point.access);
+        let has_registry = registry == point.access.registry;
+        comparison.has_changed_access = !has_access || !has_registry;
         let leases =
             BTreeMap::from_iter(now.leases.iter().filter_map(|lease| Some((lease.id, lease.ttl_s?))));
         for (names, is_same, changed_index) in [
             (&["users", "roles", "limits"][..], has_access, cluster.access_index),
-            (&["settings", "certificates"], registry == point.access.registry, cluster.access_index),
+            (&["settings", "certificates"], has_registry, cluster.access_index),
             (&["leases"], leases == rebuilt.leases, cluster.leases_index),
         ] {
             // An older version does not tell when they have changed.
@@ -108,69 +128,111 @@ pub(super) async fn run(call: &Invocation, address: &str) -> Outcome {
     let parent = call.values.explicit("work-dir").map_or_else(std::env::temp_dir, PathBuf::from);
     let work_dir = tempfile::Builder::new().prefix("cairn-verify-").tempdir_in(&parent);
     let work_dir = work_dir.map_err(|error| Failure::from(error).at(parent.display()))?;
-    let (verification, faults) = until_signal(verify_at(call, address, goal, work_dir.path())).await?;
-    report_result(&report, verification, faults, call.values.switch("offline"))
+    let (verification, defects) = until_signal(verify_at(call, address, goal, work_dir.path())).await?;
+    report_result(&report, verification, &defects, call.values.switch("offline"))
 }
 
-/// Verifies the backup at `address`. Also returns the number of its faulty objects.
 async fn verify_at(
     call: &Invocation,
     address: &str,
     goal: Option<Moment>,
     work_dir: &Path,
-) -> Outcome<(Verification, usize)> {
+) -> Outcome<(Verification, Defects)> {
     let advice = "name the cluster to compare with, or give --offline";
     let client = if call.values.switch("offline") {
         None
     } else {
         Some(call.client().await.map_err(|failure| failure.and_line(advice))?)
     };
+    let mut defects = Defects::default();
     if let Some(file) = file_of(address)? {
         refuse_flags(&call.values, &file, &["to", "line", "identity-file"])?;
         let verification = verify_file(&file, client.as_ref(), work_dir).await?;
-        return Ok((verification, check_snapshots(address, Some(&file), work_dir)));
+        check_snapshots(address, Some(&file), work_dir, &mut defects);
+        return Ok((verification, defects));
     }
-    let mut reader = open_reader(address, &call.values, goal, client.as_ref()).await?;
+    let open = async || open_reader(address, &call.values, goal, client.as_ref()).await;
+    let mut reader = open().await?;
+    let present = match &client {
+        Some(client) if goal.is_none() => present_of(client, &reader).await?,
+        _ => Position::default(),
+    };
+    let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+    while !reader.listed_end.includes(present) && Instant::now() < deadline {
+        sleep(CATCH_UP_PAUSE).await;
+        reader = open().await?;
+    }
     let verify_point = async |reader: &BackupReader, point: RestorePoint| {
         Ok((verify(reader, &point, client.as_ref(), work_dir).await?, point.route))
     };
     let (verification, route) = reader.with_point(verify_point).await?;
     warn_of_faults(&reader);
-    let mut faults = reader.warnings().len();
+    defects.faulty_objects = reader.warnings().len();
+    // A restart of the member raises its index too, so only other content shows that the backup lacks something.
+    let lacks_access = route.end.index < present.index && verification.state.has_changed_access;
+    if verification.revision < present.revision || lacks_access {
+        eprintln!(
+            "Warning: the backup is behind: it lacks changes that the cluster had at revision {}. Is it running?\n\
+             To verify only what it has, add --to {}.",
+            present.revision, verification.revision
+        );
+        defects.is_behind = true;
+    }
     if goal.is_none() {
-        let scrub = scrub_line(&reader, Some(&route)).await?;
-        warn_of_earlier_points(&scrub);
-        faults += scrub.faults.len();
+        defects.add(&scrub_line(&reader, Some(&route)).await?);
     }
     if goal.is_none() && !call.values.is_set("line") {
-        faults += scrub_other_lines(call, address, reader.line).await?;
-        faults += check_snapshots(address, None, work_dir);
+        scrub_other_lines(call, address, reader.line, &mut defects).await?;
+        check_snapshots(address, None, work_dir, &mut defects);
     }
-    Ok((verification, faults))
+    if defects.gaps > 0 {
+        eprintln!("To verify only the newest point, add --to {}.", verification.revision);
+    }
+    Ok((verification, defects))
 }
 
-/// Compares the snapshots in a directory with their checksums. Returns the number of those that fail.
-fn check_snapshots(address: &str, verified: Option<&Path>, work_dir: &Path) -> usize {
+/// Returns what a current backup of the cluster has: its revision, and the last change of its users or settings.
+async fn present_of(client: &Client, reader: &BackupReader) -> Outcome<Position> {
+    if !reader.may_be_of(cluster_history(client).await?) {
+        return Ok(Position::default());
+    }
+    let now = client.soon(client.history().changes(ChangesRequest::default())).await?;
+    Ok(Position { revision: now.revision, index: now.access_index, time_ms: 0 })
+}
+
+/// Compares the snapshots in a directory with their checksums.
+fn check_snapshots(address: &str, verified: Option<&Path>, work_dir: &Path, defects: &mut Defects) {
     let dir = Path::new(address);
-    let files = folder::list(dir).unwrap_or_default().into_iter().map(|snapshot| dir.join(snapshot.name));
-    let mut faults = 0;
-    for file in files.filter(|file| Some(file.as_path()) != verified) {
+    for snapshot in folder::list(dir).unwrap_or_default() {
+        let file = dir.join(snapshot.name);
+        if snapshot.held {
+            eprintln!(
+                "Warning: {} is held: restore it, or remove it if the loss was intended.",
+                file.display()
+            );
+            defects.has_held_snapshot = true;
+        }
+        if Some(file.as_path()) == verified {
+            continue;
+        }
         let checked = SnapshotFile::open(&file, work_dir).and_then(|snapshot| snapshot.check());
         // Retention may have removed it meanwhile.
         if let Err(error) = checked
             && file.exists()
         {
             eprintln!("Warning: {error}.");
-            faults += 1;
+            defects.faulty_objects += 1;
         }
     }
-    faults
 }
 
-/// Returns the number of their faulty objects.
-async fn scrub_other_lines(call: &Invocation, address: &str, verified: LineId) -> Outcome<usize> {
+async fn scrub_other_lines(
+    call: &Invocation,
+    address: &str,
+    verified: LineId,
+    defects: &mut Defects,
+) -> Outcome {
     let catalog = BackupStorage::open(address, false)?.list_all().await?;
-    let mut faults = 0;
     for (line, objects) in &catalog.lines {
         if *line == verified || objects.newest().is_none() {
             continue;
@@ -178,33 +240,58 @@ async fn scrub_other_lines(call: &Invocation, address: &str, verified: LineId) -
         eprintln!("Checking the objects of timeline {line}.");
         let mut values = call.values.clone();
         values.overrule("line", line.to_string());
-        let scrub = scrub_line(&open_reader(address, &values, None, None).await?, None).await?;
-        warn_of_earlier_points(&scrub);
-        faults += scrub.faults.len();
+        defects.add(&scrub_line(&open_reader(address, &values, None, None).await?, None).await?);
     }
-    Ok(faults)
+    Ok(())
 }
 
-fn warn_of_earlier_points(scrub: &ScrubReport) {
-    if scrub.undecrypted > 0 {
-        let objects = counted(scrub.undecrypted, "earlier object");
-        eprintln!("The checksums of {objects} are right, but their content needs another key.");
+impl Defects {
+    /// Counts and prints the defects of a timeline's earlier points.
+    fn add(&mut self, scrub: &ScrubReport) {
+        self.faulty_objects += scrub.faults.len();
+        self.gaps += scrub.lost.len();
+        if let Some(revision) = scrub.forked_revision {
+            eprintln!(
+                "Warning: two copies of a member have written this timeline. They differ at revision {revision}."
+            );
+            self.gaps += 1;
+        }
+        if scrub.undecrypted > 0 {
+            let objects = counted(scrub.undecrypted, "earlier object");
+            eprintln!("The checksums of {objects} are right, but their content needs another key.");
+        }
+        for fault in scrub.faults.iter().take(FAULTS_SHOWN_MAX) {
+            eprintln!("Warning: {fault}.");
+        }
+        for revisions in scrub.lost.iter().take(FAULTS_SHOWN_MAX) {
+            eprintln!("Warning: revisions {} to {} cannot be restored.", revisions.start(), revisions.end());
+        }
+        if !scrub.faults.is_empty() {
+            let objects = counted(scrub.faults.len() as u64, "earlier object");
+            eprintln!("{objects} cannot be read. These revisions can still be restored:");
+        } else if !scrub.lost.is_empty() {
+            eprintln!(
+                "Objects were deleted, or changes were never saved. These revisions can still be restored:"
+            );
+        } else if scrub.spans.is_empty() {
+            eprintln!("Warning: no point of this timeline can be restored, because no base is complete.");
+            self.gaps += 1;
+        } else {
+            return;
+        }
+        for span in &scrub.spans {
+            eprintln!("  {} to {}", span.from.revision, span.to.revision);
+        }
     }
-    for fault in scrub.faults.iter().take(FAULTS_SHOWN_MAX) {
-        eprintln!("Warning: {fault}.");
-    }
-    if !scrub.faults.is_empty() {
-        let objects = counted(scrub.faults.len() as u64, "earlier object");
-        eprintln!("{objects} cannot be read. These revisions can still be restored:");
-    } else if scrub.spans.len() > 1 {
-        eprintln!("The backup has gaps, from retention, a pause or deleted objects. It can restore:");
-    } else if scrub.spans.is_empty() {
-        eprintln!("Warning: no point of this timeline can be restored, because no base is complete.");
-    } else {
-        return;
-    }
-    for span in &scrub.spans {
-        eprintln!("  {} to {}", span.from.revision, span.to.revision);
+
+    fn exit_code(&self) -> Option<FailureCode> {
+        if self.faulty_objects > 0 || self.gaps > 0 {
+            Some(FailureCode::Different)
+        } else if self.is_behind || self.has_held_snapshot {
+            Some(FailureCode::Warning)
+        } else {
+            None
+        }
     }
 }
 
@@ -212,7 +299,7 @@ fn warn_of_earlier_points(scrub: &ScrubReport) {
 fn report_result(
     report: &EventReporter,
     verification: Verification,
-    faults: usize,
+    defects: &Defects,
     is_offline: bool,
 ) -> Outcome {
     let Verification { revision, keys, hash, expected, has_authority, state } = verification;
@@ -236,7 +323,9 @@ fn report_result(
         .field("revision", revision)
         .field("keys", keys)
         .field("hash", hash)
-        .field("faulty_objects", faults)
+        .field("faulty_objects", defects.faulty_objects)
+        .field("gaps", defects.gaps)
+        .field("is_behind", defects.is_behind)
         .optional("has_authority", has_authority)
         .field("changed_since", &state.changed_since);
     report.event(event, fields, &sentence)?;
@@ -249,7 +338,8 @@ fn report_result(
             listed(&state.changed_since)
         );
     }
-    let code = if faults > 0 { Some(FailureCode::Different) } else { code };
+    // A difference is worse than a warning.
+    let code = code.filter(|code| *code == FailureCode::Different).or(defects.exit_code()).or(code);
     match code {
         Some(code) => Err(Failure::new(code, "")),
         None => Ok(()),
