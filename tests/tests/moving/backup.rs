@@ -119,19 +119,53 @@ fn backups(dir: &Path) -> Vec<PathBuf> {
 }
 
 #[tokio::test]
-async fn the_last_backup_before_the_revision_went_back_stays_until_the_operator_removes_it() {
+async fn the_backups_of_another_history_stay_and_the_last_is_held_until_the_operator_removes_it() {
     let mut server = Server::start(Program::cairn()).await;
     let dir = server.data_dir().with_file_name("backups");
     let backup = format!("--endpoints={} backup {}", server.url(), dir.display());
     write(&server.client().await, 0..300, 10, 0).await;
     (0..2).for_each(|_| drop(cairnctl(&backup)));
-    let good = backups(&dir).pop().expect("saved");
+    let good = backups(&dir);
     server.kill();
     fs::remove_dir_all(server.data_dir()).expect("ours");
     server.restart().await;
-    cairnctl(&backup);
+    assert!(cairnctl(&backup).contains("kept"), "a hold needs no retention flag");
+    refused(&format!("backup verify {} --offline", dir.display()), 8, "is held");
 
-    // By now the new store has passed the old one. Only the empty backup between them shows the loss.
+    // The new store passes the old one, as another member with default flags may.
+    write(&server.client().await, 0..600, 10, 0).await;
+    for limit in ["--keep=1", "--keep=1", "--keep-for=1ns"] {
+        let said = cairnctl(&format!("{backup} {limit}"));
+        assert!(
+            said.contains(&format!("kept {}:\n  the next backup has another history", good[1].display()))
+        );
+        assert_eq!((backups(&dir).len(), &backups(&dir)[..2]), (3, &good[..]));
+    }
+    fs::remove_file(&good[1]).expect("held");
+    assert!(!cairnctl(&format!("{backup} --keep=1 --keep-for=7d")).contains("kept"));
+    assert_eq!((files(&dir).len(), &files(&dir)[0]), (2, &good[0]));
+}
+
+#[tokio::test]
+async fn the_last_backup_before_the_revision_went_back_stays_until_the_operator_removes_it() {
+    let mut server = Server::start(Program::cairn()).await;
+    let dir = server.data_dir().with_file_name("backups");
+    let older_disk = server.data_dir().with_file_name("older");
+    let backup = format!("--endpoints={} backup {}", server.url(), dir.display());
+    cairnctl(&backup);
+    server.stop().await;
+    must(Path::new("cp"), &format!("-a {} {}", server.data_dir().display(), older_disk.display()));
+    server.restart().await;
+    write(&server.client().await, 0..300, 10, 0).await;
+    cairnctl(&backup);
+    let good = backups(&dir).pop().expect("saved");
+    server.kill();
+    fs::remove_dir_all(server.data_dir()).expect("ours");
+    fs::rename(older_disk, server.data_dir()).expect("ours");
+    server.restart().await;
+    assert!(cairnctl(&backup).contains("kept"), "a hold needs no retention flag");
+
+    // By now the store has passed the good backup. Only the empty one between them shows the loss.
     write(&server.client().await, 0..600, 10, 0).await;
     for limit in ["--keep=1", "--keep=1", "--keep-for=1ns"] {
         let said = cairnctl(&format!("{backup} {limit}"));

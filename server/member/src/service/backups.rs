@@ -214,6 +214,17 @@ impl BackupTracker {
         *self.proposed_at.lock() = None;
     }
 
+    /// Gives the history an id if it has none. The member must have caught up.
+    pub(crate) async fn name_history(&self) {
+        let seen_index = self.cluster.raft.applied_index.load(Ordering::Relaxed);
+        if self.history_record().id != 0 {
+            return;
+        }
+        if let Err(error) = self.propose(HistoryEntry::Name { id: fastrand::u64(1..), seen_index }).await {
+            debug!(error = error.text, "failed to give the history an id");
+        }
+    }
+
     fn should_add_target(&self, target: &str) -> bool {
         let history = History::lock(&self.history);
         let known = history.backup_targets();

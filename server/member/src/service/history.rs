@@ -99,6 +99,9 @@ impl Member {
             self.shared.backups.register(&target, request.forked_history_id).await;
             // After a failure, the last offset is the best that is known.
             self.shared.leader_clock.refresh(RECENT).await;
+        } else if request.caller != 0 {
+            // Scheduled snapshots need the id too, but the cluster expects no further call of them.
+            self.shared.backups.name_history().await;
         }
         let member = self.clone();
         let caller = request.caller;

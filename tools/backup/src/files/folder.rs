@@ -5,11 +5,17 @@
 //! Never     reads the content of a snapshot, or removes one.
 
 use super::FileFormat;
+use crate::layout::name::ClusterHistory;
 use std::{fs, io, path::Path, time::SystemTime};
 
-/// The form of a name: the cluster's id, and the time in UTC. `#` stands for a hexadecimal digit.
-const NAME: &str = "cairn-################-########T######.###Z.db";
+/// The forms of a name: the cluster's id, the time in UTC, and the id of the history if the server has one. `#` stands
+/// for a hexadecimal digit.
+const NAMES: [&str; 2] = [
+    "cairn-################-########T######.###Z.db",
+    "cairn-################-########T######.###Z-########.db",
+];
 const CLUSTER_BYTES: usize = "cairn-################".len();
+const TIME_END: usize = NAMES[0].len() - ".db".len();
 /// The note that holds a backup has its name and this ending.
 pub const HOLD_ENDING: &str = ".held";
 
@@ -32,13 +38,18 @@ impl BackupFile {
 }
 
 /// Returns the name of a backup that is made now.
-pub fn name(cluster_id: u64) -> String {
-    format!("cairn-{cluster_id:016x}-{}.db", jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S%.3fZ"))
+pub fn name(cluster: ClusterHistory) -> String {
+    let time = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S%.3fZ");
+    let history = match cluster.history_id {
+        None | Some(0) => String::new(),
+        Some(id) => format!("-{:08x}", id as u32),
+    };
+    format!("cairn-{:016x}-{time}{history}.db", cluster.cluster_id)
 }
 
 /// Returns the time in the name of a backup. Unlike that of the file, it survives a copy.
 pub(crate) fn saved_ms(name: &str) -> Option<i64> {
-    let time = name.get(CLUSTER_BYTES + 1..)?.strip_suffix(".db")?;
+    let time = name.get(CLUSTER_BYTES + 1..TIME_END)?;
     time.parse().ok().map(jiff::Timestamp::as_millisecond)
 }
 
@@ -52,9 +63,20 @@ pub fn same_cluster(first: &str, second: &str) -> bool {
     first[..CLUSTER_BYTES] == second[..CLUSTER_BYTES]
 }
 
+/// Returns whether a backup may take the place of an `earlier` one. Members with default flags share a cluster id, so
+/// the history counts too. A backup from before the history had an id fits any.
+pub fn may_replace(name: &str, earlier: &str) -> bool {
+    let history = history_of(earlier);
+    same_cluster(name, earlier) && (history.is_none() || history == history_of(name))
+}
+
+fn history_of(name: &str) -> Option<&str> {
+    name.get(TIME_END..)?.strip_prefix('-')?.strip_suffix(".db")
+}
+
 pub fn is_name(name: &str) -> bool {
     let fits = |(byte, form): (u8, u8)| if form == b'#' { byte.is_ascii_hexdigit() } else { byte == form };
-    name.len() == NAME.len() && name.bytes().zip(NAME.bytes()).all(fits)
+    NAMES.iter().any(|form| name.len() == form.len() && name.bytes().zip(form.bytes()).all(fits))
 }
 
 /// Lists the backups in a directory, the newest first.
@@ -86,4 +108,21 @@ pub(crate) fn list_others(dir: &Path) -> Vec<BackupFile> {
     let files = files.filter_map(|path| BackupFile::at(&path).ok());
     // A backup that is being written, or was interrupted, ends with `.part`.
     files.filter(|file| !is_name(&file.name) && !file.name.ends_with(".part")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_replaces_only_those_of_its_history_and_those_without_one() {
+        let names =
+            [None, Some(7), Some(8)].map(|history_id| name(ClusterHistory { cluster_id: 1, history_id }));
+        assert!(names.iter().all(|name| is_name(name) && saved_ms(name).is_some()));
+        let replaced = |name: &String| names.each_ref().map(|earlier| may_replace(name, earlier));
+        assert_eq!(
+            names.each_ref().map(replaced),
+            [[true, false, false], [true, true, false], [true, false, true]]
+        );
+    }
 }

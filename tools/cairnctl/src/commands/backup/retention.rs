@@ -6,12 +6,15 @@
 //!           2. a backup is compared with the next one and with the newest before it is removed;
 //!           3. every hold is durable before the first removal, and the oldest backup goes first. So a run that is
 //!              killed leaves the next run the same pairs to compare.
-//! Never     removes a held backup, or a file that does not have the name of a backup of the same cluster.
+//! Never     removes a held backup, or a file that does not have the name of a backup of the same history.
 
 use super::{content::BackupContent, directory::BackupDir};
 use crate::failure::{Failure, Outcome};
-use cairn_backup::files::folder::{BackupFile, same_cluster};
+use cairn_backup::files::folder::{BackupFile, may_replace, same_cluster};
 use std::{collections::BTreeMap, fs::File, io, time::Duration};
+
+const OTHER_HISTORY: &str =
+    "the next backup has another history: its cluster was emptied or restored, or is another one";
 
 pub(crate) struct RetentionPolicy {
     /// Zero means no limit.
@@ -43,15 +46,14 @@ impl RetentionPolicy {
         newest: &str,
         content: BackupContent,
     ) -> Outcome<RetentionDecision> {
-        if self.count_max == 0 && self.age_max.is_zero() {
-            return Ok(RetentionDecision::default());
-        }
         let mut earlier = backup_dir.list()?;
         earlier.retain(|backup| backup.name != newest && same_cluster(&backup.name, newest));
         self.contents.retain(|name, _| earlier.iter().any(|backup| backup.name == *name));
         self.contents.insert(newest.to_owned(), Some(content));
+        hold_other_history(backup_dir, newest, &earlier)?;
         let mut decision = RetentionDecision::default();
         let released = take_holds(backup_dir, newest, &earlier, &mut decision)?;
+        earlier.retain(|backup| may_replace(newest, &backup.name));
         let mut retained = 1;
         let mut behind_hold = false;
         for (at, backup) in earlier.iter().enumerate() {
@@ -64,7 +66,7 @@ impl RetentionPolicy {
             if (expired || at == 0) && released.as_ref().is_none_or(|released| backup.name > *released) {
                 let mut loss = self.sudden_loss(backup_dir, backup, &earlier[..at], content).await;
                 if loss.is_none() && !behind_hold {
-                    loss = self.gradual_loss(backup_dir, backup, content, &decision).await;
+                    loss = self.gradual_loss(backup_dir, backup, content, &earlier, &decision).await;
                 }
                 if let Some(reason) = loss {
                     backup_dir.hold(&backup.name, &reason)?;
@@ -112,12 +114,13 @@ impl RetentionPolicy {
         backup_dir: &BackupDir,
         backup: &BackupFile,
         newest: BackupContent,
+        earlier: &[BackupFile],
         decision: &RetentionDecision,
     ) -> Option<String> {
         let own = self.contents.get(&backup.name).copied().flatten()?;
         let loss = own.loss_in(&newest)?;
-        for name in decision.held.keys() {
-            if let Ok(Some(held)) = self.content(backup_dir, name).await
+        for backup in earlier.iter().filter(|backup| decision.held.contains_key(&backup.name)) {
+            if let Ok(Some(held)) = self.content(backup_dir, &backup.name).await
                 && own.shrinkage_in(&held).is_none()
             {
                 return None;
@@ -140,6 +143,19 @@ impl RetentionPolicy {
     }
 }
 
+/// If `newest` is the first backup of its history, holds the one before it. A restore then does not pass over that.
+fn hold_other_history(backup_dir: &BackupDir, newest: &str, earlier: &[BackupFile]) -> io::Result<()> {
+    let has_same_history =
+        |backup: &BackupFile| may_replace(newest, &backup.name) && may_replace(&backup.name, newest);
+    let is_first = !earlier.iter().any(has_same_history);
+    match earlier.first() {
+        Some(last) if is_first && !last.held && !may_replace(newest, &last.name) => {
+            backup_dir.hold(&last.name, OTHER_HISTORY)
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Puts the holds of this cluster into `decision`. Returns the newest held backup that the operator has taken away:
 /// that decides for the older ones too, so its note stays as long as one of them does.
 fn take_holds(
@@ -149,10 +165,11 @@ fn take_holds(
     decision: &mut RetentionDecision,
 ) -> io::Result<Option<String>> {
     let mut released = None;
+    let may_expire = |backup: &BackupFile| !backup.held && may_replace(newest, &backup.name);
     for (name, reason) in backup_dir.holds()?.into_iter().filter(|(name, _)| same_cluster(name, newest)) {
         if earlier.iter().any(|backup| backup.name == name) {
             decision.held.insert(name, reason);
-        } else if earlier.iter().any(|backup| backup.name < name && !backup.held) {
+        } else if earlier.iter().any(|backup| backup.name < name && may_expire(backup)) {
             released = Some(name);
         } else {
             backup_dir.forget_hold(&name)?;

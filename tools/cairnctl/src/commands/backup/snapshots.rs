@@ -15,16 +15,18 @@ use super::{
 };
 use crate::{
     commands::Invocation,
-    connect::{Connector, Endpoint},
+    connect::{Client, Connector, Endpoint},
     failure::{Failure, Outcome, until_signal},
     flags::FlagValues,
     image::{self, PartialFile},
     json::Object,
+    moment::cluster_history,
     report::EventReporter,
     text::{size, timestamp},
 };
-use cairn_backup::files::folder;
+use cairn_backup::{archive::name::ClusterHistory, files::folder};
 use cairn_engine_tool::tasks;
+use cairn_insight::ChangesRequest;
 use std::{fs::File, path::Path, time::Duration};
 use tokio::{sync::watch, time::Instant};
 
@@ -123,9 +125,10 @@ impl<'a> BackupJob<'a> {
     async fn save(&self, endpoint: &Endpoint) -> Outcome<(String, BackupContent, u64)> {
         let client = self.connector.connect_to(endpoint).await?;
         let now = image::catch_up(&client).await.map_err(image::offer_stale_snapshot)?;
+        let history = named_history(&client).await?;
         let part = PartialFile::begin(&self.backup_dir.dir.join(directory::UNCHECKED))?;
         image::fetch(&client, &part.file).await?;
-        let name = folder::name(now.cluster_id);
+        let name = folder::name(history);
         let path = part.path.clone();
         // The listener for metrics and the signals need this thread. It keeps `part`, so a signal removes the file.
         let checked = tokio::task::spawn_blocking(move || check(&path, now.revision)).await;
@@ -169,6 +172,17 @@ impl<'a> BackupJob<'a> {
         let Some(file) = self.values.explicit("metrics-file") else { return Ok(()) };
         metrics::write(&*self.metrics.borrow(), &file).map_err(|error| Failure::from(error).at(&file))
     }
+}
+
+/// Returns the cluster's history. It gets its id when a backup first asks for its changes.
+async fn named_history(client: &Client) -> Outcome<ClusterHistory> {
+    let history = cluster_history(client).await?;
+    if history.history_id != Some(0) {
+        return Ok(history);
+    }
+    let request = ChangesRequest { caller: fastrand::u32(1..), ..Default::default() };
+    let history_id = client.soon(client.history().changes(request)).await?.history_id;
+    Ok(ClusterHistory { history_id, ..history })
 }
 
 /// Syncs the file and reads it back: its checksum, every page, and every change, user and role. Returns its size too.
