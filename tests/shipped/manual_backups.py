@@ -36,7 +36,7 @@ m1.run("echo secret | sudo cairnctl user passwd root --interactive=false")
 
 with section("backups.md#continuous-backup-to-s3-or-a-directory") as steps:
     in_s3 = f"{TARGET}-by-hand"
-    to_s3 = {**credentials(" "), "s3://BUCKET/PREFIX": in_s3}
+    to_s3 = {**credentials(" "), "s3://BUCKET/PREFIX": in_s3, "--recipient age1…": "--unencrypted"}
     for start, fill, target in ("export", to_s3, in_s3), ("cairnctl backup", {}, "/mnt/backup/cairn"):
         backup = Shell(m1.host, "root").start(steps.take(start), fill)
         root_with_bucket(m1).until(f"cairnctl backup verify {target}", "as in the cluster")

@@ -487,6 +487,7 @@ def plain_manifests() -> None:
     client = f"cairnctl {files} --endpoints=https://cairn.store.svc:2379"
     writer = ServiceWriter(client)
     sh("(cat s3.env; echo TARGET=s3://backups/manifests) >backup.env")
+    sh("sed -i 's/^\\( *\\)- --continuous$/&\\n\\1- --unencrypted/' backup.yaml")
     with section("backups.md#run-the-backup-on-kubernetes") as steps:
         run(steps.take("kubectl -n store create"))
     eventually("the first upload", lambda: "Line" in sh(f"{S3_CLIENT} backup list s3://backups/manifests", None))

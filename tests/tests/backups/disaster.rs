@@ -76,7 +76,10 @@ struct Site {
 
 impl Site {
     fn spawn_backup(&self) -> RunningTool {
-        self.tool.spawn(&format!("backup {} --continuous --base-every=10s", self.target()), "backup.log")
+        self.tool.spawn(
+            &format!("backup {} --continuous --unencrypted --base-every=10s", self.target()),
+            "backup.log",
+        )
     }
 
     fn target(&self) -> String {

@@ -55,7 +55,7 @@ async fn measure_clients(member: &Server, tool: &Cairnctl) {
         drop(backup);
         // A new line begins with a base, which takes longer than the window.
         for (name, flags, p99s) in [("usual", "", &mut with_base), ("slow", SLOW_BASE, &mut with_slow_base)] {
-            let line = format!("backup s3://backups/{name}-{round} --continuous {flags}");
+            let line = format!("backup s3://backups/{name}-{round} --continuous --unencrypted {flags}");
             let _backup = tool.spawn(line.trim_end(), "base.log");
             p99s.push(load(member, &window).await);
         }
@@ -80,7 +80,8 @@ async fn a_large_backup_is_measured_beside_its_clients_and_restored_beside_etcd(
     let mut tool = Cairnctl::new([&member]);
     tool.variables = s3::variables(s3.port);
     let began = Instant::now();
-    let backup = tool.spawn(&format!("backup {TARGET} --continuous --base-rate=1GiB"), "backup.log");
+    let backup =
+        tool.spawn(&format!("backup {TARGET} --continuous --unencrypted --base-rate=1GiB"), "backup.log");
     backup.wait_for("saved a base").await;
     println!("score: backup.base-without-load {:.1?}", began.elapsed());
     drop(backup);

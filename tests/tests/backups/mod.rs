@@ -168,7 +168,9 @@ impl Cairnctl {
 
     /// Starts a continuous backup, and waits until it can restore the cluster as it is now.
     async fn start_backup(&self, target: &str, flags: &str) -> RunningTool {
-        let backup = self.spawn(&format!("backup {target} --continuous {flags}"), "backup.log");
+        let needs_choice = target.starts_with("s3://") && !flags.contains("--recipient");
+        let choice = if needs_choice { "--unencrypted" } else { "" };
+        let backup = self.spawn(&format!("backup {target} --continuous {choice} {flags}"), "backup.log");
         self.wait_until_saved(target).await;
         backup
     }

@@ -71,7 +71,7 @@ async fn save_and_restore_through_a_bad_link(program: S3Program) {
 
     // A client writes all the time, so segments share the link with the base.
     let began = Instant::now();
-    let backup = tool.spawn(&format!("backup {TARGET} --continuous"), "backup.log");
+    let backup = tool.spawn(&format!("backup {TARGET} --continuous --unencrypted"), "backup.log");
     let mut kv = member.client().await.kv;
     let mut ticks = tokio::time::interval(Duration::from_secs(1));
     while !read(&backup.log).contains("saved a base") {

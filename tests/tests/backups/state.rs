@@ -100,6 +100,9 @@ async fn other_recipients_begin_a_base_and_the_clear_needs_a_flag() {
     }
     let objects = files(&tool.path("b"));
     tool.run("backup b --continuous").await.fails(128, &["is encrypted: give --recipient, or --unencrypted"]);
+    let successor = Server::start(Program::cairn()).await;
+    let in_a_new_line = format!("backup {} --continuous", tool.path("b").display());
+    Cairnctl::new([&successor]).run(&in_a_new_line).await.fails(128, &["is encrypted"]);
     assert_eq!(files(&tool.path("b")), objects);
     tool.spawn("backup b --continuous --unencrypted", "clear.log").wait_for("saved a base").await;
     tool.ok("backup verify b").await;

@@ -199,7 +199,10 @@ async fn a_profile_of_aws_names_the_keys_the_server_and_its_own_certificate() {
         ("AWS_METADATA_ENDPOINT", "http://127.0.0.1:1"),
     ];
     tool.variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+    let without_choice = format!("backup {TARGET} --continuous");
+    tool.run(&without_choice).await.fails(128, &["in the clear", "--recipient", "--unencrypted"]);
     tool.start_backup(TARGET, "").await.stop();
+    tool.spawn(&without_choice, "existing.log").wait_for("continuing the base").await;
     tool.ok(&format!("backup verify {TARGET}")).await;
 
     tool.variables.push(("AWS_ENDPOINT_URL".to_owned(), format!("127.0.0.1:{port}")));

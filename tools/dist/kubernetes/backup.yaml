@@ -38,6 +38,7 @@ spec:
             - cairnctl
             - backup
             - $(TARGET)
+            # A new backup in S3 also needs --recipient=age1… or --unencrypted.
             - --continuous
             - --keep-for=7d
             - --keep=30

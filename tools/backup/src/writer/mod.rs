@@ -63,8 +63,8 @@ pub trait Cluster {
 
 pub struct WriterOptions {
     pub encoder: ObjectEncoder,
-    /// An encrypted timeline may continue unencrypted.
-    pub may_drop_encryption: bool,
+    /// The backup needs no recipient, even in an empty bucket or beside encrypted timelines.
+    pub may_be_unencrypted: bool,
     /// A random number, which keeps the objects of two runs apart.
     pub writer: u32,
     /// The time between two requests for changes.
@@ -84,7 +84,7 @@ impl WriterOptions {
     pub fn new(encoder: ObjectEncoder) -> WriterOptions {
         WriterOptions {
             encoder,
-            may_drop_encryption: false,
+            may_be_unencrypted: false,
             writer: fastrand::u32(..),
             interval: Duration::from_secs(1),
             request_timeout: Duration::from_secs(5),

@@ -4,7 +4,7 @@
 //! Owns      the decision whether the cluster has the history of a saved segment.
 //! Holds     1. a timeline continues only with the same id of the history, the same last write, and a Raft log that has
 //!              not gone back;
-//!           2. an encrypted timeline does not continue unencrypted, unless the operator says so;
+//!           2. neither an empty bucket nor an encrypted backup gets unencrypted objects, unless the operator says so;
 //!           3. the work does not grow with the age of a timeline.
 //! Never     writes to the target.
 
@@ -15,6 +15,7 @@ use super::{
 };
 use crate::{
     archive::{
+        catalog::LineCatalog,
         name::{ClusterHistory, LineId, ObjectId, ObjectName, Position},
         object::{self, ObjectHeader},
     },
@@ -110,16 +111,22 @@ impl BackupWriter {
     /// Finds the timeline that the cluster continues, or begins a new one.
     ///
     /// # Errors
-    /// If the cluster or the target fails, or an encrypted timeline would continue unencrypted.
+    /// If the cluster or the target fails, or the backup needs a recipient and has none.
     pub async fn find_start(&self) -> Result<ChainStart> {
         let lines = self.storage.lines().await?;
+        // This comes before the first request, after which the cluster expects the backup.
+        if lines.is_empty() && self.storage.is_remote() && self.lacks_choice_of_encryption() {
+            return Err(BackupError::usage(format!(
+                "{} would get all values and password hashes in the clear: give --recipient with a public key of \
+                 `age-keygen`, or --unencrypted",
+                self.storage.address
+            )));
+        }
         let now = self.request_changes(ChangesRequest::default()).await?;
         let mut forked_history_id = 0;
         for line in lines.iter().rev().copied().filter(|line| history_of(&now).may_own(*line)) {
             let objects = self.storage.list_end(line, now.revision).await?;
-            let segments =
-                objects.segments.keys().rev().map(|segment| ObjectName(line, ObjectId::Segment(*segment)));
-            let continued = match self.newest_sound(segments).await? {
+            let continued = match self.newest_sound(line, &objects).await? {
                 Some((at, header)) => self.continue_line(line, at, &header, &now).await?,
                 None => None,
             };
@@ -131,7 +138,35 @@ impl BackupWriter {
                 forked_history_id = now.history_id.unwrap_or_default();
             }
         }
+        // After a restore, the new timeline continues the backup of the old one.
+        if self.lacks_choice_of_encryption() && self.is_encrypted(&lines).await? {
+            return Err(self.refuse_to_drop_encryption());
+        }
         self.begin_line(&lines, forked_history_id).await
+    }
+
+    fn lacks_choice_of_encryption(&self) -> bool {
+        !self.options.encoder.encrypts() && !self.options.may_be_unencrypted
+    }
+
+    fn refuse_to_drop_encryption(&self) -> BackupError {
+        BackupError::usage(format!(
+            "the backup in {} is encrypted: give --recipient, or --unencrypted to go on in the clear",
+            self.storage.address
+        ))
+    }
+
+    /// Returns whether a timeline ends encrypted, and none ends in the clear.
+    async fn is_encrypted(&self, lines: &BTreeSet<LineId>) -> Result<bool> {
+        let mut is_encrypted = false;
+        for line in lines.iter().copied() {
+            match self.newest_sound(line, &self.storage.list_line(line).await?).await? {
+                Some((_, header)) if header.recipients.is_empty() => return Ok(false),
+                Some(_) => is_encrypted = true,
+                None => {}
+            }
+        }
+        Ok(is_encrypted)
     }
 
     /// The newest segment of a forked timeline may be this run's own, so [`BackupWriter::find_start`] would continue it.
@@ -139,13 +174,14 @@ impl BackupWriter {
         self.begin_line(&self.storage.lines().await?, self.history_id.get()).await
     }
 
-    /// Returns the end and the header of the first of these segments that has no fault.
+    /// Returns the end and the header of the newest segment that has no fault.
     async fn newest_sound(
         &self,
-        segments: impl Iterator<Item = ObjectName>,
+        line: LineId,
+        objects: &LineCatalog,
     ) -> Result<Option<(Position, ObjectHeader)>> {
-        for name in segments.take(SEGMENTS_TRIED_MAX) {
-            let ObjectName(_, ObjectId::Segment(segment)) = name else { continue };
+        for segment in objects.segments.keys().rev().take(SEGMENTS_TRIED_MAX) {
+            let name = ObjectName(line, ObjectId::Segment(*segment));
             let Some(bytes) = self.storage.get(name).await? else { continue };
             match object::check(name, &bytes) {
                 Ok((header, _)) => return Ok(Some((segment.to, header))),
@@ -171,12 +207,8 @@ impl BackupWriter {
         if continuity == Continuity::OtherHistory {
             return Ok(None);
         }
-        let drops_encryption = !header.recipients.is_empty() && !self.options.encoder.encrypts();
-        if drops_encryption && !self.options.may_drop_encryption {
-            return Err(BackupError::usage(format!(
-                "the backup in {} is encrypted: give --recipient, or --unencrypted to go on in the clear",
-                self.storage.address
-            )));
+        if !header.recipients.is_empty() && self.lacks_choice_of_encryption() {
+            return Err(self.refuse_to_drop_encryption());
         }
         if continuity == Continuity::Gap {
             self.status.report_gap(at.revision, now.revision)?;

@@ -385,7 +385,7 @@ impl World {
     fn draw_options(&mut self, key: Option<usize>) -> WriterOptions {
         let recipients = Vec::from_iter(key.map(|key| identities()[key].to_public().to_string()));
         let mut options = WriterOptions::new(ObjectEncoder::new(&recipients).expect("keys of age"));
-        options.may_drop_encryption = true;
+        options.may_be_unencrypted = true;
         options.writer = self.rng.u32(..);
         options.interval = Duration::from_secs(self.rng.u64(2..=3));
         options.base_every = Duration::from_secs([100, 400, 21_600][self.rng.usize(..3)]);

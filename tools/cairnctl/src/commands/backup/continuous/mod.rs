@@ -40,7 +40,7 @@ pub(super) const FLAGS: &[FlagSpec] = &[
         "Continuous: encrypt to these age recipients (public keys)",
     ),
     switch("with-authority", "Continuous: also back up the CA key; requires --recipient"),
-    switch("unencrypted", "Continuous: continue an encrypted backup without encryption"),
+    switch("unencrypted", "Continuous: allow a new S3 backup, or an encrypted one, without --recipient"),
 ];
 
 /// With a longer interval, a member would not keep the next changes from a compaction.
@@ -113,14 +113,14 @@ fn options_of(values: &FlagValues) -> Outcome<WriterOptions> {
         "with --continuous, --keep counts the days before --keep-for: give both",
     )?;
     let recipients = values.list("recipient");
-    let may_drop_encryption = values.switch("unencrypted");
+    let may_be_unencrypted = values.switch("unencrypted");
     require(
-        !may_drop_encryption || recipients.is_empty(),
+        !may_be_unencrypted || recipients.is_empty(),
         "--unencrypted and --recipient exclude each other",
     )?;
 
     let mut options = WriterOptions::new(ObjectEncoder::new(&recipients)?);
-    options.may_drop_encryption = may_drop_encryption;
+    options.may_be_unencrypted = may_be_unencrypted;
     options.interval = interval;
     options.request_timeout = values.duration("command-timeout");
     options.base_every = base_every;
