@@ -30,6 +30,7 @@ const TOTAL_TIMEOUT: &str = "AWS_TIMEOUT";
 const NO_TOTAL_TIMEOUT: &str = "365days";
 /// The first that is set counts.
 const ENDPOINTS: [&str; 3] = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
+const STS_ENDPOINT: &str = "AWS_ENDPOINT_URL_STS";
 const REGIONS: [&str; 2] = ["AWS_REGION", "AWS_DEFAULT_REGION"];
 const PROFILES: [&str; 2] = ["AWS_PROFILE", "AWS_DEFAULT_PROFILE"];
 const CONTAINER_CREDENTIALS: [&str; 2] =
@@ -183,6 +184,12 @@ fn add_profile(settings: &mut Settings, profile: &Profile) -> Result {
             "the profile has the key services, which Cairn does not read: set AWS_ENDPOINT_URL_S3 to the endpoint of S3",
         ));
     }
+    // The AWS CLI uses this endpoint for every service, so a token for a private server does not go to Amazon.
+    if settings.contains_key(WEB_IDENTITY)
+        && let Some(url) = settings.get(ENDPOINTS[1]).cloned().or_else(|| value("endpoint_url"))
+    {
+        settings.entry(STS_ENDPOINT.to_owned()).or_insert(url);
+    }
     for (key, names) in
         [("region", &REGIONS[..]), ("endpoint_url", &ENDPOINTS), ("ca_bundle", &["AWS_CA_BUNDLE"])]
     {
@@ -190,7 +197,9 @@ fn add_profile(settings: &mut Settings, profile: &Profile) -> Result {
             settings.extend(of_s3(key).map(|value| (names[0].to_owned(), value)));
         }
     }
-    if settings.contains_key(KEY_ID) || settings.contains_key(WEB_IDENTITY) {
+    // The AWS CLI prefers the role of a profile to a web identity, unless the profile has a web identity too.
+    let assumes_role = value("role_arn").is_some() && value("web_identity_token_file").is_none();
+    if settings.contains_key(KEY_ID) || (settings.contains_key(WEB_IDENTITY) && !assumes_role) {
         return Ok(());
     }
     for name in CREDENTIALS {
@@ -269,7 +278,7 @@ fn check_credential_source(settings: &Settings) -> Result {
 fn check(settings: &Settings) -> Result {
     check_switches(settings)?;
     check_credential_source(settings)?;
-    if let Some((name, url)) = first_of(settings, &ENDPOINTS) {
+    for (name, url) in first_of(settings, &ENDPOINTS).into_iter().chain(first_of(settings, &[STS_ENDPOINT])) {
         let has_scheme = url.starts_with("http://") || url.starts_with("https://");
         if !has_scheme || url.parse::<Uri>().is_err() || reqwest::Url::parse(url).is_err() {
             let url = quoted(url.as_bytes());
@@ -298,6 +307,8 @@ mod tests {
     const CONFIG: &str = "[default]\nregion = us-west-2\n[profile b]\nregion=eu-west-1\ns3 =\n  max_queue_size = 9\n\
                           [profile sso]\nsso_session = work\n";
     const KEYS: &str = "\u{feff}[b]\r\naws_access_key_id = id\r\naws_secret_access_key = a#b;c=\r\n";
+
+    const OF_A_POD: [(&str, &str); 2] = [(WEB_IDENTITY, "token"), ("AWS_ROLE_ARN", "pod")];
 
     fn load(variables: &[(&str, &str)]) -> Result<Settings> {
         load_with(CONFIG, variables)
@@ -349,6 +360,20 @@ mod tests {
     }
 
     #[test]
+    fn the_token_of_a_web_identity_goes_where_the_aws_cli_sends_it() {
+        const URL: &str = "https://127.0.0.1:9";
+        for (config, variables, expected) in [
+            ("", &[(ENDPOINTS[1], URL)][..], Some(URL)),
+            ("[default]\nendpoint_url = https://127.0.0.1:9", &[], Some(URL)),
+            ("", &[(ENDPOINTS[1], "https://127.0.0.1:8"), (STS_ENDPOINT, URL)], Some(URL)),
+            ("", &[(ENDPOINTS[0], URL)], None),
+        ] {
+            let settings = load_with(config, &[variables, &OF_A_POD].concat()).expect("it can work");
+            assert_eq!(settings.get(STS_ENDPOINT).map(String::as_str), expected, "{config} {variables:?}");
+        }
+    }
+
+    #[test]
     fn the_metadata_service_is_where_the_aws_cli_looks_for_it() {
         let of_profile = load_with("[default]\nec2_metadata_service_endpoint = http://127.0.0.1:9/", &[]);
         let of_variable = load(&[(METADATA_ENDPOINTS[0], "http://127.0.0.1:9"), (METADATA_MODE, "IPv6")]);
@@ -361,6 +386,7 @@ mod tests {
     fn a_profile_that_leads_to_another_server_or_identity_is_refused() {
         for (config, variables, word) in [
             ("[default]\nrole_arn = arn", &[][..], "role_arn"),
+            ("[default]\nrole_arn = arn", &OF_A_POD, "role_arn"),
             ("[default]\nservices = x\n[services x]\ns3 =\n  endpoint_url = http://a", &[], "services"),
             (
                 "[default]\nendpoint_url = http://a\nignore_configured_endpoint_urls = true",
