@@ -101,7 +101,7 @@ def an_abort_waits_for_the_clients_of_the_new_ca() -> None:
 
 
 def a_point_of_the_rotation_does_not_bring_its_ca_back(revision: int) -> None:
-    restored = Machine().init(f"--from backup --identity-file={IDENTITY} --to={revision}")
+    restored = Machine().init(f"--from backup --identity-file={IDENTITY} --to={revision} --accept-loss running-source")
     check_that_only_the_old_ca_counts(restored)
     restored.kill()
 
@@ -109,7 +109,7 @@ def a_point_of_the_rotation_does_not_bring_its_ca_back(revision: int) -> None:
 def an_abort_goes_on_after_a_restore_of_a_snapshot(snapshot: str) -> None:
     restored = Machine()
     sh(f"mkdir -p {restored.dir}/pki; cp {first.dir}/pki/ca.pem {first.dir}/pki/ca.key {restored.dir}/pki")
-    restored.init(f"--from {snapshot}")
+    restored.init(f"--from {snapshot} --accept-loss running-source")
     assert "rotation-unfinished" in restored.findings()
     restored.at(f"{ABORT} --force")
     check_that_only_the_old_ca_counts(restored)

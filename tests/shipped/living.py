@@ -27,6 +27,7 @@ MEMBERS = 3
 SLIPS = ["none", "none", "interrupted", "interrupted", "killed", "repeated"]
 # `init` and `join` begin each of their steps with one of these words.
 PROGRESS = ("Reading", "Using", "Making", "These", "Moved", "Asking", "Comparing", "Adding", "Starting", "Turning")
+LOSSES = re.compile(r"To accept the loss, run:\n.* --accept-loss (\S+)$")
 PROGRESS_LINES_MAX = 5
 INTERRUPTION_DELAYS_S = [0, 0, 0.002, 0.01, 0.05]
 INTERRUPTION_S_MAX = 0.8
@@ -81,6 +82,16 @@ class Command:
 
 def run(host: Host, line: str) -> tuple[int, str]:
     return Command(host, line).finish()
+
+
+def run_accepting(host: Host, line: str) -> tuple[int, str]:
+    """Repeats a refused restore with the losses that it has printed, except that of a source which still runs."""
+    status, said = run(host, line)
+    names = LOSSES.search(said)
+    if status == 0 or not names or "running-source" in names[1]:
+        return status, said
+    note("a loss is accepted")
+    return run_accepting(host, f"{line} --accept-loss {names[1].replace('newer-users', 'older-users')}")
 
 
 class Cluster:
@@ -139,7 +150,7 @@ class Cluster:
             delay_s = self.rng.choice(INTERRUPTION_DELAYS_S)
             said = Command(host, line).interrupt(is_due, delay_s, self.rng.choice([signal.SIGINT, signal.SIGKILL]))
             between()
-        status, more = run(host, line)
+        status, more = run_accepting(host, line)
         said += more
         if slip == "repeated":
             note("a command is repeated")

@@ -76,7 +76,6 @@ with section("recovery.md#restore-a-cluster-from-a-backup-or-snapshot") as steps
     stop = steps.take("sudo systemctl stop")
     for shell in m1, m2, m3:
         shell.run(stop)
-    root.run(steps.take("mv -T"))
     output = root.run(steps.take("cairn init --from s3"), {**BUCKET, **last})
     join(m3, m2.run(steps.take("sudo cairn join"), token_in(output)))
     is_healthy(m1)
@@ -88,11 +87,6 @@ with section("recovery.md#restore-a-cluster-from-a-backup-or-snapshot") as steps
     roots[0].run("cp /srv/snapshot.db .")
     roots[0].run(steps.take("cairn init --from snapshot.db"))
     roots[0].says("cairnctl get /app/host", "db1")
-
-with section("recovery.md#what-a-restored-cluster-contains") as steps:
-    roots[1].run("cp /srv/snapshot.db .")
-    roots[1].run(steps.take("cairnctl restore"))
-    assert int(revision(m2)) > 3_000_000_000
 
 with section("recovery.md#clone-a-cluster-for-staging") as steps:
     roots[2].run(steps.take("cairn init"), {**BUCKET, "--copy": f"--copy --line {line}"})

@@ -50,7 +50,7 @@ with section("recovery.md#recover-when-every-member-is-corrupted") as steps:
     for shell in m2, m3:
         sh(f"cp -a {shell.path('/var/lib/cairn')} srv/{shell.host.name}.etcd")
     m1.run(steps.take("sudo cairnctl recover"), status=None)
-    join(m3, join(m2, m1.run("sudo cairn init --from /var/lib/cairn /srv/m2.etcd /srv/m3.etcd --replace")))
+    join(m3, join(m2, m1.run("sudo cairn init --from /var/lib/cairn /srv/m2.etcd /srv/m3.etcd")))
     m1.run(steps.take("sudo cairnctl alarm disarm"))
     assert "CORRUPT" not in m1.run(alarm_list)
     m1.run(steps.take("sudo cairnctl user grant-role"), {"USER": "app", "ROLE": "reader"})
@@ -91,5 +91,5 @@ with section("recovery.md#salvage-a-corrupted-database-without-a-backup") as ste
     spoil(root.path("/var/lib/cairn/member"), marker)
     for block in check, salvage:
         root.run(block, {"m1.etcd": "/var/lib/cairn"}, status=1)
-    root.run(steps.take("sudo mv -T"))
+    root.run(steps.take("sudo cairn init"))
     root.says("cairnctl get /app/kept", "/app/kept")

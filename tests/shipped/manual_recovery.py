@@ -49,7 +49,7 @@ with section("recovery.md#recover-from-quorum-loss") as steps:
     for lost in m2, m3:
         lost.host.cut_power()
     m1.run(steps.take("sudo systemctl stop"))
-    m1.run(steps.take("sudo cairnctl recover"), last, status=None)
+    m1.run(steps.take("sudo cairn init"), last, status=1)
     in_directory = {"cairnctl": "sudo cairnctl", "s3://BUCKET/PREFIX": "/mnt/backup"}
     m1.says(steps.take("cairnctl backup list"), f" to {last['46413']} ", in_directory)
     output = m1.run(steps.take("sudo cairn init"))
@@ -81,7 +81,10 @@ with section("recovery.md#writes-in-an-old-store") as steps:
 with section("recovery.md#two-clusters-meet") as steps:
     for lost in m2, m3:
         lost.host.cut_power()
-    m1.run("sudo systemctl stop cairn; sudo cairn init --from /var/lib/cairn")
+    m1.run("sudo systemctl stop cairn")
+    m1.run("sudo cairn init --from /var/lib/cairn --accept-loss missing-voters,old-store,older-users")
+    # Without the statement the old members go on, as after a restore on a machine that was no member.
+    m1.run("sudo rm /var/lib/cairn-pki/replaces.json")
     for lost in m2, m3:
         lost.host.switch_on()
     m1.until("sudo cairnctl doctor --json", "other-cluster")

@@ -162,7 +162,8 @@ def one_member_is_restored_from_another_backup(scene: Scene) -> None:
         sh(f"rm -r {source.dir}")
     members = scene.plan(3)
     for member, value in zip(members, ["right", "right", "wrong"]):
-        sh(f"cairnctl snapshot restore {scene.name}/{value}.db {member.identity()}")
+        # Under its own name, cairnctl would give the third member another cluster ID.
+        sh(f"exec -a etcdutl cairnctl snapshot restore {scene.name}/{value}.db {member.identity()}")
     scene.start("--feature-gates=InitialCorruptCheck=false")
     scene.is_silent()
     assert members[0].put("other")

@@ -13,6 +13,9 @@ import subprocess
 from machines import Machine
 from support import PATIENCE_S, says, sh, start, stop, until
 
+# The store of an earlier cluster has higher revisions, or later writes.
+OVER_OLD_STORE = "--accept-loss old-store"
+
 
 def a_conversion_refuses_or_reports_running_members(scheme: str) -> Machine:
     converted, *others = old = [Machine() for _ in range(3)]
@@ -29,11 +32,11 @@ def a_conversion_refuses_or_reports_running_members(scheme: str) -> Machine:
     until("a quorum", lambda: sh(f"{client} put kept v", None) == "OK")
     sh(f"{client} snapshot save without-ca.db")
     stop(processes.pop(0))
-    source = f"--from {converted.name}.etcd"
+    source = f"--from {converted.name}.etcd --accept-loss missing-voters"
     says(converted.init_line(source), f"{scheme}://{others[0].address}:2380", 1)
     for process in processes:
         stop(process)
-    converted.init(source)
+    says(converted.init_line(source), "max-request-bytes")
     returned = start_old(others[0])
     until("the finding", lambda: "other-cluster" in converted.findings())
     stop(returned)
@@ -61,7 +64,7 @@ def an_old_source_brings_no_revoked_key_back(member: Machine) -> None:
     for source in "without-ca.db", "with-ca.db", "two-steps.etcd":
         give_up_store(member)
         says(member.init_line(f"--from {source} --copy"), "a copy needs its own", 1)
-        says(member.init_line(f"--from {source}"), "of eve. It stays revoked")
+        says(member.init_line(f"--from {source} {OVER_OLD_STORE},newer-users"), "of eve. It stays revoked")
         says(eve, "revoked", 1)
 
 
@@ -80,7 +83,8 @@ def members_that_joined_after_the_source_are_shut_out_and_reported(snapshot: str
     until("the write", lambda: "later" in first.ctl("get later"))
     later.kill()
     give_up_store(first)
-    says(first.init_line(f"--from {snapshot}"), "may have later writes")
+    says(first.init_line(f"--from {snapshot}"), "may have later writes", 1)
+    first.init(f"--from {snapshot} {OVER_OLD_STORE},newer-users")
     says(f"cairnctl {later.as_root()} --endpoints={first.address}:2379 put k v", "revoked", 1)
     later.power_on()
     until("the finding", lambda: "other-cluster" in first.findings())
@@ -101,7 +105,7 @@ def no_later_restore_brings_a_dropped_ca_back() -> None:
     sh(f"mkdir dropped; cp {member.dir}/pki/ca.{{pem,key}} dropped")
     member.at("snapshot save before-the-rotation.db")
     member.at("certificate rotate-ca --force")
-    restore = member.init_line("--from before-the-rotation.db")
+    restore = member.init_line(f"--from before-the-rotation.db {OVER_OLD_STORE}")
     for _ in range(2):
         give_up_store(member)
         says(restore, "this CA is newer than the source")
@@ -122,9 +126,9 @@ def a_new_ca_forgets_no_rotation_but_a_forgotten_ca_can_return() -> None:
     says(restored.init_line("--from second-ca.db"), "each client needs new certificates")
     give_up_store(restored)
     sh(f"cp rotated-out/* {restored.dir}/pki")
-    says(restored.init_line("--from first-ca.db"), "a rotation has dropped the CA", 1)
+    says(restored.init_line(f"--from first-ca.db {OVER_OLD_STORE}"), "a rotation has dropped the CA", 1)
     sh(f"cp {source.dir}/pki/ca.{{pem,key}} {restored.dir}/pki")
-    restored.init("--from second-ca.db")
+    restored.init(f"--from second-ca.db {OVER_OLD_STORE}")
     sh(app)
     restored.kill()
 
@@ -157,7 +161,7 @@ def a_resumed_restore_warns_that_its_source_may_have_changed() -> None:
     for text in "An earlier run has read the source", "the source is not read again", "may still run":
         assert text in said, said
     give_up_store(restored)
-    sh(restore)
+    sh(f"{restore} {OVER_OLD_STORE}")
     assert "later" in restored.ctl("get later")
     restored.kill()
 
@@ -174,7 +178,8 @@ def the_stores_beside_a_survivor_count_too() -> None:
     give_up_store(member)
     sh(f"mv rolled-back {member.dir}/data/member")
     recovered = Machine()
-    says(recovered.init_line(f"--from {member.dir}/data"), "has later writes")
+    says(recovered.init_line(f"--from {member.dir}/data"), "has later writes", 1)
+    recovered.init(f"--from {member.dir}/data {OVER_OLD_STORE}")
     says(f"cairnctl {eve} --endpoints={recovered.address}:2379 get later", "revoked", 1)
     recovered.kill()
 
@@ -250,7 +255,7 @@ def a_restore_keeps_the_rotation_and_the_revocations_that_came_later() -> None:
     member.at("certificate rotate-ca --abort --force")
     member.add_user("app")
     give_up_store(member)
-    member.init("--from rotating.db")
+    member.init(f"--from rotating.db {OVER_OLD_STORE},newer-users")
     sh(app)
     assert "rotation-unfinished" not in member.findings()
     member.kill()

@@ -11,7 +11,7 @@ import json
 from collections.abc import Callable
 
 from hosts import OWN_ADDRESS, Host
-from living import MEMBERS, Cluster, Command, flags_of, note, run
+from living import MEMBERS, Cluster, Command, flags_of, note, run, run_accepting
 from support import get, says, sh, start, stop, until
 from witness import APP, PREFIX, accepts, served_cluster
 
@@ -19,6 +19,8 @@ MEMBERS_MAX = 4
 ROTATIONS_MAX = 4
 CTL = "cairnctl --command-timeout=60s"
 FROM_OWN_STORE = "--from /var/lib/cairn"
+# With this flag from the start, a slip hits the recovery itself instead of its refusal.
+RECOVERY = f"{FROM_OWN_STORE} --accept-loss missing-voters"
 # A wrong clock may come on top of any finding.
 CLOCK = ("clock-off",)
 
@@ -126,7 +128,7 @@ def recover_quorum(cluster: Cluster) -> list[Host]:
         survivor.kill_member()
     else:
         survivor.start_member()
-    said = found(cluster, survivor, f"{FROM_OWN_STORE} {cluster.rng.choice(['', '--replace'])}")
+    said = found(cluster, survivor, f"{RECOVERY} {cluster.rng.choice(['', '--replace'])}")
     cluster.take_as_production(survivor, said, kept)
     return lost
 
@@ -144,7 +146,7 @@ def abandon_recovery(cluster: Cluster) -> None:
     survivor, kept = cluster.any(), cluster.witness.write(cluster.hosts)
     for host in cluster.hosts:
         host.kill_member()
-    line = f"cairn init {FROM_OWN_STORE} {cluster.rng.choice(['', '--replace'])}"
+    line = f"cairn init {RECOVERY} {cluster.rng.choice(['', '--replace'])}"
     store = survivor.home / "root/var/lib/cairn/member"
     inode = store.stat().st_ino
     # `init` replaces the survivor's key, if it gets that far.
@@ -163,7 +165,7 @@ def abandon_recovery(cluster: Cluster) -> None:
         cluster.hosts.remove(survivor)
         lost = cluster.give_up_production(None)
     cluster.lost.append(lost)
-    cluster.take_as_production(survivor, said + run(survivor, line)[1], kept)
+    cluster.take_as_production(survivor, said + run_accepting(survivor, line)[1], kept)
     cluster.finish_recovery()
 
 
@@ -188,9 +190,12 @@ def lose_everything(cluster: Cluster) -> None:
     founder = old_machine or Host()
     if old_machine:
         source += rng.choice(["", " --replace"])
-        status, said = run(founder, f"cairn init {source}")
-        assert status != 0, f"a backup has replaced a newer store\n{said}"
-        cluster.empty(founder)
+        # With `--to`, the operator has given up the later writes of that store.
+        if "--to" not in source:
+            status, said = run(founder, f"cairn init {source}")
+            assert status != 0, f"a backup has replaced a newer store\n{said}"
+        if rng.random() < 0.5:
+            cluster.empty(founder)
     # Without `--line`, the command must refuse or take the only timeline.
     status, said = run(founder, f"cairn init {cluster.from_backup()}") if rng.random() < 0.3 else (1, "")
     if status != 0:
@@ -218,8 +223,8 @@ def copy_for_staging(cluster: Cluster) -> None:
     host = Host()
     if cluster.rng.random() < 0.3:
         note("--copy is forgotten")
-        run(host, f"cairn init {source}")
-        meet(cluster, [host])
+        status, said = run_accepting(host, f"cairn init {source}")
+        assert status != 0 and "add --copy" in said, said
         host.destroy()
         return
     said = found(cluster, host, f"{source} --copy", lambda: start_afresh(cluster, host))

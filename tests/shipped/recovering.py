@@ -92,9 +92,13 @@ def a_second_restore_of_a_snapshot_reuses_no_revision() -> None:
     member = Machine().init("--from unrotated.db")
     seen = put(member, "db between")
     member.kill()
-    sh(f"mv {member.dir}/data/member {member.dir}/data/member.old")
-    member.init("--from unrotated.db")
-    assert put(member, "db after") == seen + 1_000_000_000
+    # This machine has no trace of the first restore.
+    elsewhere = Machine().init("--from unrotated.db")
+    assert put(elsewhere, "db elsewhere") > seen
+    elsewhere.kill()
+    says(member.init_line("--from unrotated.db"), "--accept-loss old-store", 1)
+    member.init("--from unrotated.db --accept-loss old-store")
+    assert put(member, "db after") > seen + 1_000_000_000
     member.kill()
 
 
@@ -120,7 +124,10 @@ def members_that_return_are_reported_and_their_later_writes_are_named() -> None:
     until("a quorum", lambda: others[0].ctl("put late acknowledged", None) == "OK")
     for member in others:
         member.kill()
-    behind.init(f"--from {behind.dir}/data")
+    says(behind.init_line(f"--from {behind.dir}/data"), "--accept-loss missing-voters", 1)
+    says(behind.init_line(f"--from {behind.dir}/data --accept-loss missing-voters"), "will stop if they return")
+    # Without the statement they go on, as after a restore on a machine that was no member.
+    sh(f"rm {behind.dir}/pki/replaces.json")
     returning = [start(f"cairn --config-file={member.dir}/cairn.yml", member.name) for member in others]
     until("the finding", lambda: "other-cluster" in behind.findings())
     until("the finding at the old cluster", lambda: "other-cluster" in others[0].ctl("doctor --json", None))
@@ -143,7 +150,7 @@ def members_of_a_replaced_cluster_stop_until_the_operator_lifts_that() -> None:
         member.kill()
     sh(f"cp -r {survivor.dir}/data survived; rm -r {survivor.dir}/data/member")
     says(survivor.init_line("--from unrotated.db --replace"), "not from this machine's cluster", 1)
-    says(survivor.init_line("--from survived --replace"), "will stop if they return")
+    says(survivor.init_line("--from survived --accept-loss missing-voters"), "will stop if they return")
     newcomer = Machine().join(survivor)
     sh(f"cmp {survivor.dir}/pki/replaces.json {newcomer.dir}/pki/replaces.json")
 
@@ -157,7 +164,7 @@ def members_of_a_replaced_cluster_stop_until_the_operator_lifts_that() -> None:
         process.wait()
     survivor.kill()
     newcomer.kill()
-    says(stopped, "was replaced by `cairn init --replace`", 5)
+    says(stopped, "was replaced by `cairn init --from`", 5)
     dirs = " ".join(f"{member.dir}/data" for member in lost)
     says(lost[0].init_line(f"--from {dirs}"), "another cluster has replaced this one", 1)
     says(f"cairnctl recover {dirs}", "another cluster has replaced this one")
@@ -174,7 +181,7 @@ def members_of_a_replaced_cluster_stop_until_the_operator_lifts_that() -> None:
 def interrupt_recovery(member: Machine) -> str:
     """Returns the line of a recovery that has failed after it staged its store, because it cannot write a file."""
     line = member.init_line(f"--from {member.dir}/data")
-    sh(f"mkdir {member.dir}/pki/replaces.json")
+    sh(f"rm -f {member.dir}/pki/replaces.json; mkdir {member.dir}/pki/replaces.json")
     sh(line, 1)
     sh(f"rmdir {member.dir}/pki/replaces.json; test -d {member.dir}/data/from-source/member")
     return line
@@ -187,7 +194,7 @@ def an_abandoned_recovery_leaves_nothing_that_a_later_one_trusts() -> None:
     member.power_on()
     until("the old cluster", lambda: member.ctl("put late acknowledged", None) == "OK")
     member.kill()
-    says(member.init_line("--from unrotated.db"), "may be newer than the source", 1)
+    says(member.init_line("--from unrotated.db"), "may have later writes", 1)
     sh(line)
     assert member.ctl("get late --print-value-only") == "acknowledged"
 
@@ -200,7 +207,7 @@ def an_abandoned_recovery_leaves_nothing_that_a_later_one_trusts() -> None:
     member.kill()
 
 
-def a_restore_warns_if_a_gap_may_hide_a_revocation() -> None:
+def a_restore_refuses_if_a_gap_may_hide_a_revocation() -> None:
     member = Machine().init()
     saving = start(f"{member.env} cairnctl backup gap --continuous --interval=100ms", "gap")
 
@@ -217,12 +224,13 @@ def a_restore_warns_if_a_gap_may_hide_a_revocation() -> None:
     saving.kill()
     saving.wait()
     member.kill()
-    assert "valid again" not in sh(f"cairnctl restore gap --to={point} --data-dir=without-gap")
+    sh(f"cairnctl restore gap --to={point} --data-dir=without-gap")
     sh(f"rm {' '.join(lost)}")
-    says(f"cairnctl restore gap --to={point} --data-dir=with-gap", "valid again")
+    says(f"cairnctl restore gap --to={point} --data-dir=with-gap", "--accept-loss revocations", 1)
+    says(f"cairnctl restore gap --to={point} --data-dir=with-gap --accept-loss revocations", "may work again")
 
 
-def a_recovery_names_what_the_backup_has_beyond_its_source() -> None:
+def a_recovery_refuses_to_leave_out_what_the_backup_has() -> None:
     member = Machine().init()
     member.stop()
     sh(f"cp -r {member.dir}/data stale; echo 'TARGET=\"{member.dir}/saved\"' >{member.dir}/backup.env")
@@ -237,10 +245,10 @@ def a_recovery_names_what_the_backup_has_beyond_its_source() -> None:
     saving.kill()
     member.kill()
     sh(f"rm -r {member.dir}/data/member")
-    says(member.init_line("--from stale-target"), f"saved has later writes, up to revision {revision}")
-    member.kill()
-    sh(f"rm -r {member.dir}/data/member")
-    says(member.init_line("--from stale"), f"has later writes, up to revision {revision}")
+    for source in "stale-target", "stale":
+        says(member.init_line(f"--from {source}"), f"saved has later writes, up to revision {revision}", 1)
+        assert not (member.dir / "data/member").exists()
+    member.init("--from stale --accept-loss later-writes")
 
     saving = start(f"{member.env} cairnctl backup {member.dir}/saved --continuous --interval=100ms", "saved")
     until("the next timeline", lambda: sh(f"cairnctl backup list {member.dir}/saved").count("newest point") == 2)
@@ -249,7 +257,9 @@ def a_recovery_names_what_the_backup_has_beyond_its_source() -> None:
     lines = json.loads(sh(f"cairnctl backup list {member.dir}/saved --json"))["lines"]
     earlier = next(line["line"] for line in lines if line["newest_revision"] == revision)
     restored = Machine()
-    says(restored.init_line(f"--from {member.dir}/saved --line={earlier}"), "that it revoked may work again")
+    restore = restored.init_line(f"--from {member.dir}/saved --line={earlier}")
+    says(restore, "--accept-loss later-writes,revocations", 1)
+    sh(f"{restore} --accept-loss later-writes,revocations")
     assert f"{earlier.split('.')[0].lstrip('0')}@{revision}/0/0" in restored.at("setting list --json")
     restored.kill()
 
@@ -259,7 +269,8 @@ def a_restore_on_another_machine_finds_the_members_of_its_source() -> None:
     source.at("snapshot save source.db")
     restored = Machine()
     sh(f"mkdir -p {restored.dir}/pki; cp {source.dir}/pki/ca.pem {source.dir}/pki/ca.key {restored.dir}/pki")
-    restored.init("--from source.db")
+    says(restored.init_line("--from source.db"), "add --copy", 1)
+    restored.init("--from source.db --accept-loss running-source")
     until("the finding", lambda: "other-cluster" in restored.findings())
     assert "other-cluster" not in source.findings()
     source.kill()
@@ -322,7 +333,7 @@ def a_marker_that_was_left_behind_neither_hides_writes_nor_prevents_a_recovery()
     member.power_on()
     until("the new cluster", lambda: member.ctl("put late acknowledged", None) == "OK")
     member.kill()
-    says(member.init_line("--from unrotated.db"), "may be newer than the source", 1)
+    says(member.init_line("--from unrotated.db"), "may have later writes", 1)
 
     member.power_on()
     until("the new cluster", lambda: member.ctl("put later acknowledged", None) == "OK")
@@ -357,6 +368,21 @@ def a_converted_member_keeps_no_key_that_changes_the_membership() -> None:
     member.kill()
 
 
+def the_operator_chooses_between_the_users_of_a_snapshot_and_those_of_the_old_store() -> None:
+    member = Machine().init()
+    member.at("user add fired:secret")
+    member.at("snapshot save staff.db")
+    member.at("user delete fired")
+    member.kill()
+    says(member.init_line("--from staff.db"), "user fired was deleted", 1)
+    member.init("--from staff.db --accept-loss older-users")
+    assert member.at("user list").split() == ["root"]
+    member.kill()
+    member.init("--from staff.db --accept-loss newer-users,old-store")
+    assert member.at("user list").split() == ["fired", "root"]
+    member.kill()
+
+
 first = Machine().init()
 first.add_user("app")
 first.add_user("eve")
@@ -380,9 +406,10 @@ a_copy_has_its_own_ca_and_name()
 a_snapshot_from_before_a_rotation_lists_the_certificates_that_work_as_valid()
 a_second_restore_of_a_snapshot_reuses_no_revision()
 two_restores_of_one_member_are_two_clusters()
+the_operator_chooses_between_the_users_of_a_snapshot_and_those_of_the_old_store()
 an_abandoned_recovery_leaves_nothing_that_a_later_one_trusts()
-a_recovery_names_what_the_backup_has_beyond_its_source()
-a_restore_warns_if_a_gap_may_hide_a_revocation()
+a_recovery_refuses_to_leave_out_what_the_backup_has()
+a_restore_refuses_if_a_gap_may_hide_a_revocation()
 a_restore_on_another_machine_finds_the_members_of_its_source()
 members_that_were_lost_during_a_rotation_are_found_after_its_abort()
 a_copy_takes_no_member_from_its_running_source()

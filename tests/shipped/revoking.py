@@ -140,7 +140,7 @@ def a_saved_authority_is_used() -> None:
     first.at("snapshot save last.db")
     anew = Machine()
     sh(f"mkdir -p {anew.dir}/pki; cp {first.dir}/pki/ca.* {anew.dir}/pki")
-    anew.init("--from last.db")
+    anew.init("--from last.db --accept-loss running-source")
     sh(f"cmp {first.dir}/pki/ca.key {anew.dir}/pki/ca.key")
     ann = "--cacert=ann.certs/ca.pem --cert=ann.certs/client.pem --key=ann.certs/client.key"
     says(f"cairnctl {ann} --endpoints={endpoints_of([anew])} get secret", "after")

@@ -25,7 +25,7 @@ def fails(wanted: str, check: Callable[[], object]) -> None:
 def restore() -> Machine:
     machine = Machine()
     sh(f"mkdir -p {machine.dir}/pki; cp {first.dir}/pki/ca.pem {first.dir}/pki/ca.key {machine.dir}/pki")
-    return machine.init("--from early.db")
+    return machine.init("--from early.db --accept-loss running-source")
 
 
 witness = Witness()

@@ -80,6 +80,6 @@ assert b"Healthy" in get(json.loads(Path("console.log").read_text())["url"])
 
 for member in members:
     member.kill()
-second.init(f"--from {second.dir}")
+second.init(f"--from {second.dir} --accept-loss missing-voters")
 assert len(first.join(second).voters()) == 2 and len(third.join(second).voters()) == 3 and works(app)
 print("the upgraded cluster has settings, revocation, a new authority and a recovery")

@@ -104,7 +104,8 @@ def an_early_point_gets_the_newest_trust() -> None:
     backup.kill()
 
     restored = Machine()
-    says(restored.init_line(f"{SOURCE} --to={early}"), f"The writes after revision {early} are left out")
+    restore = restored.init_line(f"{SOURCE} --to={early} --accept-loss newer-users,running-source")
+    says(restore, f"the writes after revision {early}, up to")
     assert restored.ctl("get db --print-value-only") == "early"
     # 0.2.0 has recorded no keys. So its point cannot tell a renewed key from a later one, and revokes both.
     assert accepts(restored, APP) == bool(OLD_FLAGS)
@@ -124,7 +125,7 @@ def replaced_members_stop() -> None:
     upgrade([survivor, *lost])
     for member in [survivor, *lost]:
         member.kill()
-    says(survivor.init_line(f"--from {survivor.dir}/data --replace"), "will stop if they return")
+    says(survivor.init_line(f"--from {survivor.dir}/data --accept-loss missing-voters"), "will stop if they return")
     assert survivor.ctl("get kept --print-value-only") == "v"
     for member in lost:
         member.power_on()

@@ -29,7 +29,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "this member's cluster was replaced by `cairn init --replace` at {signer}, and its data are kept: run `cairn join` \
+    "this member's cluster was replaced by `cairn init --from` at {signer}, and its data are kept: run `cairn join` \
      with a token of the new cluster. To return to the old one, see docs/recovery.md before you remove {file}"
 )]
 pub(super) struct ClusterReplaced {

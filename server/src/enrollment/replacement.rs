@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The proof that an operator has replaced a cluster, by `cairn init --from --replace`.
+//! The proof that an operator has replaced a cluster, by `cairn init --from`.
 //!
 //! Owns      its format, its signature, and the file in which each member of the new cluster keeps it.
 //! Holds     1. only the peer key of a member of the replaced cluster signs it. That cluster's CA is not enough;

@@ -217,10 +217,8 @@ async fn a_restore_by_time_has_the_users_and_limits_of_that_time_and_etcd_starts
     tool.run(&format!("restore b {}", member_flags(&restored))).await.fails(1, &["has a member already"]);
 
     let Some(etcd) = tools::etcd() else { return };
-    println!(
-        "{}",
-        tool.ok(&format!("restore b --to={time} --snapshot=point.db --storage-version=3.5")).await
-    );
+    let as_snapshot = "--snapshot=point.db --storage-version=3.5";
+    println!("{}", tool.ok(&format!("restore b --to={time} --accept-loss=newer-users {as_snapshot}")).await);
     let mut theirs = Server::idle(Program::etcd(&etcd));
     let mut restore = Command::new(&etcd.etcdutl);
     restore

@@ -149,14 +149,15 @@ impl Site {
             let cluster = urls.join(",");
             let flags =
                 format!("--name=m{at} --initial-advertise-peer-urls={url} --initial-cluster={cluster}");
-            let line =
-                format!("restore {} --bump-revision=0 --data-dir={} {flags}", self.target(), dir.display());
+            let line = format!("restore {} {AS_SAVED} --data-dir={} {flags}", self.target(), dir.display());
             revision = self.tool.json(&line).await["revision"].clone();
         }
         Server::found_cluster(&mut members).await;
         (members, revision)
     }
 }
+
+const AS_SAVED: &str = "--bump-revision=0 --initial-cluster-token=restored";
 
 async fn play(seed: u64, s3: &mut S3Server) {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);

@@ -6,6 +6,7 @@
 //! Never     plays many forks at once: the model in `tools/backup` does.
 
 use std::fs;
+use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
 use cairn_tests::server::{Program, Server};
@@ -35,7 +36,10 @@ async fn after_a_move_by_snapshot_a_restore_has_the_present_users() {
     tool.ok("snapshot save moved.db").await;
     member.kill();
     fs::remove_dir_all(member.data_dir()).expect("it is ours");
-    tool.ok(&format!("snapshot restore moved.db {}", member_flags(&member))).await;
+    // Only under this name does a restore give the cluster its old id.
+    let mut etcdutl = Command::new(tools::cairnctl());
+    etcdutl.arg0("etcdutl").current_dir(tool.path("")).args(["snapshot", "restore", "moved.db"]);
+    assert!(etcdutl.args(member_flags(&member).split(' ')).status().expect("it runs").success());
     member.restart().await;
     assert_eq!(tool.json("get k").await["header"]["cluster_id"], cluster_id);
     tool.ok("user delete former").await;

@@ -12,6 +12,7 @@ mod faults;
 mod histories;
 mod kinds;
 mod large;
+mod losses;
 mod outage;
 mod points;
 mod s3;
@@ -192,9 +193,12 @@ impl Cairnctl {
         until(is_saved, || format!("{header} is not saved:\n{}", read(&self.path("backup.log")))).await;
     }
 
-    /// Restores a member of a cluster of one, and starts it. Returns it with the report.
+    /// Restores a member of a cluster of one with the users of its point, and starts it. Returns it with the report.
     async fn restore(&self, target: &str, flags: &str) -> (Server, Value) {
         let mut member = Server::idle(Program::cairn());
+        // With a token the bump does not follow the clock.
+        let token = format!("--initial-cluster-token={:x}", rand::random::<u64>());
+        let flags = format!("{flags} {token} --accept-loss=newer-users,later-writes,revocations");
         let report = self.json(&format!("restore {target} {flags} {}", member_flags(&member))).await;
         member.restart().await;
         (member, report)

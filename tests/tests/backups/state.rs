@@ -44,7 +44,8 @@ async fn a_point_has_the_users_of_its_revision_or_says_that_it_may_not() {
     let in_doubt = json!([{"from_revision": missed[0], "to_revision": missed[0]}]);
     assert_eq!(tool.json("backup list b").await["lines"][0]["state_in_doubt"], in_doubt);
     assert!(tool.ok("backup list b").await.contains(&format!("may be older:\n  {0} to {0}\n", missed[0])));
-    let restored = tool.run(&format!("restore b --to={} --data-dir=new", missed[0])).await;
+    let restored =
+        tool.run(&format!("restore b --to={} --data-dir=new --accept-loss=newer-users", missed[0])).await;
     assert!(restored.code == 0 && restored.err.contains("does not know on which side"), "{restored:?}");
 }
 

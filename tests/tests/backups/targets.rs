@@ -63,8 +63,8 @@ async fn snapshots_beside_a_continuous_backup_are_compared_with_it_and_verified(
         let refused = tool.run(command).await;
         assert!(refused.code != 0 && refused.err.contains(newer), "{command}: {}", refused.err);
     }
-    let chosen = tool.run(&format!("restore b --data-dir=new --line={line}")).await;
-    assert!(chosen.code == 0 && chosen.err.contains(newer), "{}", chosen.err);
+    tool.run(&format!("restore b --data-dir=new --line={line}")).await.fails(1, &[newer]);
+    assert!(tool.ok("restore b --data-dir=new --accept-loss=other-snapshot").await.contains(newer));
 
     tool.start_backup("b", "").await.stop();
     tool.ok("backup verify b").await;
@@ -88,14 +88,13 @@ async fn no_restore_passes_over_a_snapshot_with_another_name_or_of_another_clust
     for dir in ["b", "scheduled"] {
         tool.ok(&format!("snapshot save {dir}/last.db")).await;
     }
-    tool.run("restore b --data-dir=new").await.fails(128, &["has revision 2", "b/last.db"]);
-    let warned = tool.run("restore scheduled --data-dir=warned").await;
-    assert!(warned.code == 0 && warned.err.contains("last.db was not compared"), "{warned:?}");
+    tool.run("restore b --data-dir=new").await.fails(1, &["has revision 2", "b/last.db"]);
+    tool.run("restore scheduled --data-dir=new").await.fails(1, &["last.db was not compared"]);
 
     fs::remove_file(tool.path("b/last.db")).expect("it is ours");
     tool.aim_at([&members[1]]);
     tool.ok("backup b").await;
-    tool.run("restore b --data-dir=new").await.fails(128, &["is of another cluster"]);
+    tool.run("restore b --data-dir=new").await.fails(1, &["is of another cluster"]);
 }
 
 #[tokio::test]

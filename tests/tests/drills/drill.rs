@@ -336,7 +336,8 @@ pub(super) fn restore_flags(members: &[Server], index: usize) -> String {
     let dir = members[index].data_dir();
     let peer = members[index].peer_url();
     let cluster = initial_cluster(members);
-    format!("--data-dir={} --name=m{index} {cluster} --initial-advertise-peer-urls={peer}", dir.display())
+    let member = format!("--name=m{index} --initial-advertise-peer-urls={peer}");
+    format!("--data-dir={} {member} {cluster} --initial-cluster-token=restored", dir.display())
 }
 
 pub(super) fn data_dirs<'a>(members: impl IntoIterator<Item = &'a Server>) -> String {

@@ -41,8 +41,8 @@ async fn members_that_begin_with_different_states_never_get_one_cluster_id() {
     let token = "--initial-cluster-token=t";
     let mut ids = BTreeSet::new();
     for (line, input) in [
-        (format!("recover {dir}"), ""),
-        (format!("recover {dir} {BUMP}"), ""),
+        (format!("recover {dir} --initial-cluster-token=u"), ""),
+        (format!("recover {dir} --initial-cluster-token=u {BUMP}"), ""),
         (format!("recover {dir} {token}"), ""),
         (format!("recover {behind} {token}"), ""),
         (format!("recover {dir} {token} {BUMP}"), ""),
@@ -56,6 +56,15 @@ async fn members_that_begin_with_different_states_never_get_one_cluster_id() {
         assert!(!line.contains(BUMP) || id == cluster_id(&line, "b", input), "{line}");
         assert!(ids.insert(id), "{line}");
     }
+    for command in
+        [format!("recover {dir}"), format!("restore {backup}"), format!("snapshot restore {backup}")]
+    {
+        let new = format!("--data-dir={}/tokenless --name=a", temp.path().display());
+        let refused =
+            try_cairnctl(&format!("{command} {new} --initial-cluster=a=http://a:1,b=http://b:1"), "");
+        let said = String::from_utf8_lossy(&refused.stderr);
+        assert!(!refused.status.success() && said.contains("--initial-cluster-token=cairn-"), "{said}");
+    }
 }
 
 #[tokio::test]
@@ -68,19 +77,18 @@ async fn the_last_member_of_three_gives_a_cluster_with_a_new_root_password_and_a
     let cluster = format!("--initial-cluster=m0={},m1={}", new[0].peer_url(), new[1].peer_url());
     let recover = |n: usize| {
         let dir = new[n].data_dir();
-        format!("recover {} --data-dir={} --name=m{n} {cluster} {RESET}", survivor.display(), dir.display())
+        let flags = format!("{cluster} --initial-cluster-token=t {RESET} --accept-loss=missing-voters");
+        format!("recover {} --data-dir={} --name=m{n} {flags}", survivor.display(), dir.display())
     };
 
-    // The advice comes before anything is made.
     let refused = try_cairnctl(&recover(0), "\n");
-    let out = String::from_utf8_lossy(&refused.stdout);
     let err = String::from_utf8_lossy(&refused.stderr);
-    assert!(out.contains("writes after revision 3") && out.contains("--bump-revision"), "{out}");
     assert!(err.contains("1 to 72 bytes") && err.ends_with("run the same command again\n"), "{err}");
     assert!(!refused.status.success() && !new[0].data_dir().join("member.partial").exists());
 
     let said = cairnctl(&recover(0), "new\n");
     assert!(said.contains("cairn --name=m0 \\\n"), "{said}");
+    assert!(said.contains("writes after revision 3") && said.contains("1,000,000,000 are skipped"), "{said}");
     let report = json(&cairnctl(&format!("{} --json", recover(1)), "new"));
     let flags = report["start_flags"].as_array().expect("flags");
     assert!(flags.contains(&format!("--listen-peer-urls={}", new[1].peer_url()).into()), "{flags:?}");

@@ -70,6 +70,7 @@ async fn a_torn_end_of_the_log_is_forgiven_and_other_damage_makes_nothing() {
     }
     log.write_all_at(&[0; 2048], (end - 2048) as u64).expect("ours");
     assert!(cairnctl(&line).contains("a crash tore the last record"));
+    fs::remove_dir_all(&new).expect("ours");
     fs::remove_file(&path).expect("ours");
     refused(&line, 1, "--from-wal-dir");
 }
@@ -78,7 +79,9 @@ async fn a_torn_end_of_the_log_is_forgiven_and_other_damage_makes_nothing() {
 fn report(members: &[&Server], flags: &str) -> Value {
     let dirs = Vec::from_iter(members.iter().map(|member| member.data_dir().display().to_string())).join(" ");
     let new = tempfile::tempdir().expect("a directory");
-    let line = format!("migrate from-data-dir {dirs} --data-dir={} --json{flags}", new.path().display());
+    let flags =
+        format!("--json --initial-cluster-token=t --accept-loss=missing-voters --bump-revision=0{flags}");
+    let line = format!("migrate from-data-dir {dirs} --data-dir={} {flags}", new.path().display());
     serde_json::from_str(&cairnctl(&line)).expect("JSON")
 }
 
@@ -127,7 +130,8 @@ async fn the_newest_member_is_the_one_with_the_newest_last_entry() {
     let line = format!("migrate from-data-dir {stale_dir} {leader_dir} {}", into(&new));
     refused(&line, 1, "the sound directories may lack answered writes");
     let said = cairnctl(&format!("{line} {follower_dir}"));
-    assert!(said.contains(&format!("behind  {stale_dir}")) && said.contains("nothing: these directories"));
+    let is_behind = |line: &str| line.starts_with("behind") && line.contains(&stale_dir);
+    assert!(said.lines().any(is_behind) && said.contains("nothing: these directories"));
     new.restart().await;
     assert_eq!(etcdctl(&new, "get last"), "last\n1\n");
     assert_eq!(etcdctl(&new, "get k --prefix --keys-only").split_whitespace().count(), 500);

@@ -48,7 +48,11 @@ async fn recover_takes_the_newest_log_and_says_what_may_be_lost() {
     let printed = cairnctl(&format!("recover {behind} {rotten}"));
     assert!(printed.contains(&format!("writes after revision {before}")) && printed.contains("damaged"));
     let mut new = [Server::idle(Program::cairn()), Server::idle(Program::cairn())];
-    let cluster = format!("--initial-cluster=m0={},m1={}", new[0].peer_url(), new[1].peer_url());
+    let cluster = format!(
+        "--initial-cluster-token=t --initial-cluster=m0={},m1={}",
+        new[0].peer_url(),
+        new[1].peer_url()
+    );
     for (n, member) in new.iter().enumerate() {
         let printed = cairnctl(&format!("recover {behind} {newest} {} --name=m{n} {cluster}", into(member)));
         assert!(printed.contains("nothing: every acknowledged write"));

@@ -148,7 +148,7 @@ fn readers(file: &Path) -> [String; 4] {
         format!("snapshot status {file}"),
         format!("hashkv {file}"),
         format!("snapshot convert {file} {new}.db --storage-version=3.5"),
-        format!("snapshot restore {file} --data-dir={new} --json"),
+        format!("snapshot restore {file} --data-dir={new} --initial-cluster-token=t --json"),
     ]
 }
 

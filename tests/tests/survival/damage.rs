@@ -313,21 +313,21 @@ async fn a_role_that_a_destroyed_entry_has_revoked_stays_revoked_after_recover()
         members[..2].iter().for_each(damage);
 
         let mut new = Server::idle(Program::cairn());
-        let (report, warning) = recover_into(&new, members.iter().rev());
-        assert!(report.contains("from ann: all") && warning.contains("a damaged entry"), "{report}{warning}");
+        let report = recover_into(&new, members.iter().rev());
+        assert!(report.contains("from ann: all") && report.contains("a damaged entry"), "{report}");
         new.restart().await;
         let roles = |user| run(&tools::cairnctl(), &["--endpoints", &new.url(), "user", "get", user]).0;
         assert!(!roles("ann").contains("all") && roles("root").contains("Roles: root"));
     }
 }
 
-/// Returns the output and the warnings.
-fn recover_into<'m>(new: &Server, members: impl Iterator<Item = &'m Server>) -> (String, String) {
-    let mut words = vec!["recover".to_owned()];
+/// Returns the output of a recovery that may lack a quorum's last entries.
+fn recover_into<'m>(new: &Server, members: impl Iterator<Item = &'m Server>) -> String {
+    let mut words = vec!["recover".to_owned(), "--accept-loss=missing-voters,revocations".to_owned()];
     words.extend(members.map(|member| member.data_dir().display().to_string()));
     words.push(format!("--data-dir={}", new.data_dir().display()));
     words.push(format!("--initial-advertise-peer-urls={}", new.peer_url()));
-    run(&tools::cairnctl(), &Vec::from_iter(words.iter().map(String::as_str)))
+    run(&tools::cairnctl(), &Vec::from_iter(words.iter().map(String::as_str))).0
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -340,11 +340,8 @@ async fn recover_prefers_members_that_have_lost_their_last_write_to_one_that_is_
     members[..2].iter_mut().for_each(Server::kill);
     members[..2].iter().for_each(|member| wipe_wal_from(member, OBJECTS - 1));
     let mut new = Server::idle(Program::cairn());
-    let (report, _) = recover_into(&new, members.iter().rev());
-    assert!(
-        report.contains("has lost its end") && report.contains("the missing voters were a quorum"),
-        "{report}"
-    );
+    let report = recover_into(&new, members.iter().rev());
+    assert!(report.contains("has lost its end") && report.contains("they were a quorum"), "{report}");
     new.restart().await;
     assert_objects(&new, OBJECTS - 1).await;
 }
@@ -474,6 +471,7 @@ async fn recover_joins_three_members_whose_stores_and_logs_are_all_damaged() {
     let flags = [
         format!("--data-dir={}", new.data_dir().display()),
         format!("--initial-advertise-peer-urls={}", new.peer_url()),
+        "--accept-loss=history".to_owned(),
     ];
     words.extend(flags.iter().map(String::as_str));
     let (report, _) = run(&tools::cairnctl(), &words);

@@ -193,13 +193,18 @@ impl From<BackupError> for Failure {
         if let Some(failure) = error.source().and_then(|source| source.downcast_ref::<Failure>()) {
             return Failure { text, ..failure.clone() };
         }
-        let code = match error.kind() {
+        Failure::new(error.kind().into(), text)
+    }
+}
+
+impl From<ErrorKind> for FailureCode {
+    fn from(kind: ErrorKind) -> FailureCode {
+        match kind {
             ErrorKind::Usage => FailureCode::BadArguments,
             ErrorKind::Io => FailureCode::Io,
             ErrorKind::Damaged => FailureCode::Different,
-            _ => FailureCode::Error,
-        };
-        Failure::new(code, text)
+            ErrorKind::Other => FailureCode::Error,
+        }
     }
 }
 
@@ -309,7 +314,8 @@ impl From<tokio::task::JoinError> for Failure {
 
 impl From<TaskError> for Failure {
     fn from(error: TaskError) -> Failure {
-        Failure::error(error.to_string())
+        let code = error.backup_error_kind().map_or(FailureCode::Error, FailureCode::from);
+        Failure::new(code, error.to_string())
     }
 }
 

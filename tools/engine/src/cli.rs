@@ -115,7 +115,8 @@ pub(crate) enum Command {
     /// it is a member of a new cluster, as with `etcdutl snapshot restore`. Restore each member from the same
     /// backup, with its own --name and the same --initial-cluster:
     ///
-    ///   engine restore FILE m1.etcd --name m1 --initial-cluster m1=http://10.0.0.1:2380,m2=...
+    ///   engine restore FILE m1.etcd --name m1 --initial-cluster m1=http://10.0.0.1:2380,m2=... \
+    ///     --initial-cluster-token restored-1
     ///
     /// Without these flags, a backup of a single-member cluster keeps its member ID and cluster ID. A backup
     /// from a multi-member cluster becomes a new single-member cluster.
@@ -127,7 +128,7 @@ pub(crate) enum Command {
     /// remember revisions, such as those of Kubernetes, skip more revisions than were used since the backup:
     /// --bump-revision 1000000000 --mark-compacted.
     #[command(verbatim_doc_comment)]
-    Restore(RestoreArgs),
+    Restore(RestoreCommandArgs),
 
     /// Verify the newest checkpoint on disk, bypassing the page cache
     ///
@@ -419,6 +420,16 @@ pub(crate) struct BackupArgs {
     pub file: PathBuf,
 }
 
+#[derive(Args, Debug)]
+pub(crate) struct RestoreCommandArgs {
+    #[command(flatten)]
+    pub member: RestoreArgs,
+
+    /// Accept these losses, by the names that a refusal has printed
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    pub accept_loss: Vec<String>,
+}
+
 #[derive(Args, Clone, Debug)]
 pub struct RestoreArgs {
     /// A backup of any kind: a file, an etcd snapshot, a directory, or s3://BUCKET/PREFIX
@@ -439,7 +450,7 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "MEMBERS")]
     pub initial_cluster: Option<String>,
 
-    /// Cluster token, which gives clusters with the same URLs different IDs [default: etcd-cluster]
+    /// A token that no earlier restore has had; required for several members [default: random]
     #[arg(long, value_name = "TOKEN")]
     pub initial_cluster_token: Option<String>,
 

@@ -30,7 +30,8 @@ use clap::Parser as _;
 use clap::error::ErrorKind;
 
 use cli::{Cli, Command, SurgeryCommand, WalCommand};
-use outcome::{Failure, Outcome};
+use commands::restore::RestoreRequest;
+use outcome::{Failure, Outcome, Soundness};
 use output::Output;
 
 /// Runs the command in `words`. The first word is the binary's own name.
@@ -50,7 +51,7 @@ pub fn run(words: impl IntoIterator<Item = OsString>) -> ExitCode {
         (Err(failure), _) | (Ok(_), Err(failure)) => failure,
     };
     failure.print();
-    if makes_files && matches!(failure, Failure::Damage(_) | Failure::Unable(_)) {
+    if makes_files && matches!(failure, Failure::Damage(_) | Failure::Unable(_) | Failure::Backup(_)) {
         eprintln!("engine: {}", interrupt::line_after_failure());
     }
     failure.exit_code()
@@ -92,7 +93,7 @@ fn command(command: &Command, output: &mut Output) -> Outcome {
         Command::Wal(WalCommand::Dump(args)) => commands::wal::dump(args, output),
         Command::Wal(WalCommand::Verify(paths)) => commands::wal::verify(paths, output),
         Command::Backup(args) => commands::backup::run(args, output),
-        Command::Restore(args) => commands::restore::run(args, output),
+        Command::Restore(args) => restore(args, output),
         Command::Scrub(args) => commands::scrub::run(args, output),
         Command::Defrag(args) => commands::defrag::run(args, output),
         Command::Export(args) => commands::export::run(args, output),
@@ -107,6 +108,14 @@ fn command(command: &Command, output: &mut Output) -> Outcome {
         Command::Surgery(SurgeryCommand::CutWal(args)) => commands::surgery::cut_wal(args, output),
         Command::Surgery(SurgeryCommand::Salvage(args)) => commands::salvage::run(args, output),
     }
+}
+
+fn restore(args: &cli::RestoreCommandArgs, output: &mut Output) -> Outcome {
+    let accepted = args.accept_loss.iter().map(|name| name.parse()).collect::<Result<_, _>>();
+    let accepted = accepted.map_err(Failure::Usage)?;
+    let request = RestoreRequest { accepted, ..RestoreRequest::of_backup(args.member.clone()) };
+    commands::restore::restore(request)?.print(output)?;
+    Ok(Soundness::Sound)
 }
 
 /// Prints help and version as results. Everything else is a wrong command line.

@@ -13,10 +13,13 @@ use cairn_backup::{BackupError, ErrorKind};
 use cairn_core::state::FatalError;
 use cairn_engine::Error;
 use cairn_mvcc::OpError;
+use cairn_restore::Refusal;
 
 pub(crate) const DAMAGED: u8 = 1;
 pub(crate) const COULD_NOT_INSPECT: u8 = 2;
 pub(crate) const WRONG_USAGE: u8 = 64;
+
+const MORE_FLAGS: &str = "`cairnctl restore` does the same, and takes --to, --line and --identity-file";
 
 /// The verdict of a command that ran to its end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,6 +39,11 @@ pub(crate) enum Failure {
     Unable(String),
     #[error("{0}")]
     Usage(String),
+    /// A continuous backup, or a folder of snapshots, was not read.
+    #[error(transparent)]
+    Backup(BackupError),
+    #[error(transparent)]
+    Refused(Refusal),
     /// The reader of the output closed it.
     #[error("")]
     OutputClosed,
@@ -74,6 +82,9 @@ impl Failure {
         match self {
             Failure::Damage(text) | Failure::Unable(text) => eprintln!("engine: {text}"),
             Failure::Usage(text) => eprintln!("engine: {text}; see engine --help"),
+            Failure::Backup(error) if error.kind() == ErrorKind::Io => eprintln!("engine: {error}"),
+            Failure::Backup(error) => eprintln!("engine: {error}\n{MORE_FLAGS}"),
+            Failure::Refused(refusal) => eprintln!("engine: {refusal}"),
             Failure::OutputClosed => {}
         }
     }
@@ -81,7 +92,10 @@ impl Failure {
     pub(crate) fn exit_code(&self) -> ExitCode {
         ExitCode::from(match self {
             Failure::Damage(_) => DAMAGED,
-            Failure::Unable(_) | Failure::OutputClosed => COULD_NOT_INSPECT,
+            Failure::Backup(error) if error.kind() == ErrorKind::Damaged => DAMAGED,
+            Failure::Unable(_) | Failure::Backup(_) | Failure::Refused(_) | Failure::OutputClosed => {
+                COULD_NOT_INSPECT
+            }
             Failure::Usage(_) => WRONG_USAGE,
         })
     }

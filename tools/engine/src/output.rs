@@ -46,8 +46,6 @@ pub(crate) struct Output {
     colour: bool,
     /// While this is set, it takes all output.
     held: Option<OutputSpool>,
-    /// While this is set, it takes the last JSON in place of standard output.
-    pub captured: Option<serde_json::Value>,
 }
 
 impl Output {
@@ -55,7 +53,7 @@ impl Output {
         let stdout = io::stdout();
         let colour =
             stdout.is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-        Output { to: BufWriter::with_capacity(1 << 16, stdout), json, colour, held: None, captured: None }
+        Output { to: BufWriter::with_capacity(1 << 16, stdout), json, colour, held: None }
     }
 
     /// Returns the text in a colour, or plain if colour is off.
@@ -98,10 +96,6 @@ impl Output {
 
     /// Prints one JSON value on a line of its own.
     pub(crate) fn json(&mut self, value: &impl Serialize) -> Outcome<()> {
-        if let Some(captured) = &mut self.captured {
-            *captured = serde_json::to_value(value).map_err(|error| Failure::Unable(error.to_string()))?;
-            return Ok(());
-        }
         let text = serde_json::to_string(value).expect("keys are strings and numbers are finite");
         self.line(&escape_hidden_in_json(text))
     }
@@ -184,7 +178,7 @@ fn measure<'a>(columns: &[Column], rows: impl IntoIterator<Item = &'a Vec<String
 
 /// Lines of `name   value`, aligned.
 #[derive(Default)]
-pub(crate) struct FactList(Vec<(String, String)>);
+pub(crate) struct FactList(pub(crate) Vec<(String, String)>);
 
 impl FactList {
     pub(crate) fn add(&mut self, name: impl Into<String>, value: impl Into<String>) {
@@ -192,11 +186,7 @@ impl FactList {
     }
 
     pub(crate) fn print(self, output: &mut Output) -> Outcome<()> {
-        let width = self.0.iter().map(|(name, _)| name.chars().count()).max().unwrap_or(0);
-        for (name, value) in self.0 {
-            output.line(&format!("{name:<width$}  {value}"))?;
-        }
-        Ok(())
+        output.raw(cairn_restore::fact_lines(&self.0).as_bytes())
     }
 }
 

@@ -345,7 +345,7 @@ pub(crate) fn edit_store<T>(
 const SECRET_FLAGS: [&str; 3] = ["--user", "--password", "--auth-jwt-token"];
 
 /// Returns a command line that repeats this process. It has no credentials, because a member may log it.
-fn own_command() -> String {
+pub fn own_command() -> String {
     let mut words = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
     let mut words_left = Vec::new();
     while let Some(word) = words.next() {

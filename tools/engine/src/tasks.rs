@@ -2,33 +2,35 @@
 //! The work on files that `cairnctl` offers under its own commands.
 //!
 //! Owns      the entry points for other programs, and their error.
-//! Holds     a task that takes `json` prints its result like a command of `engine`. A task that prints, or makes a
-//!           directory, ends the process on SIGINT and SIGTERM with a last line that says what state the files are in.
+//! Holds     a task that makes a directory ends the process on SIGINT and SIGTERM, with a last line that says what
+//!           state the files are in.
 //! Never     prints a failure, or chooses an exit code.
 
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::Path;
 
-use cairn_backup::BackupError;
 use cairn_backup::archive::point::RestorePoint;
 use cairn_backup::archive::reader::{BackupReader, ReadError};
 use cairn_backup::archive::rebuild::RebuiltPoint;
+use cairn_backup::{BackupError, ErrorKind};
 use cairn_core::Version;
 use cairn_core::limits::Limit;
 use cairn_core::mirror::UsersStep;
-use cairn_etcd::Release;
 use cairn_mvcc::{HashDone, StoredChange};
 
-use crate::cli::{MemberArgs, RestoreArgs};
-use crate::commands::founding::ClusterPlan;
+use crate::cli::RestoreArgs;
 use crate::commands::rebuild::NewStore;
-use crate::commands::{etcd_dir, recover, restore, stopped};
-use crate::outcome::{Failure, Outcome};
+use crate::commands::stopped;
+use crate::outcome::Failure;
 use crate::output::Output;
-use crate::{interrupt, target};
+use crate::{commands, interrupt, target};
 
-pub use crate::commands::from_continuous::{RestoredMember, restore_point};
+pub use crate::commands::founding::{NewCluster, NewMember};
+pub use crate::commands::restore::point::PointSource;
+pub use crate::commands::restore::report::RestoreReport;
+pub use crate::commands::restore::{BumpRule, RestoreRequest, SourceAddress};
+pub use crate::target::own_command;
 pub use cairn_backup::files::{SnapshotError, SnapshotFile};
 
 /// Why a task did not run to its end. The text is empty if the reader of the output has closed it.
@@ -46,57 +48,48 @@ impl From<TaskError> for BackupError {
     }
 }
 
-/// Makes a data directory from the backup `args.file`, which may be of any kind.
-///
-/// # Errors
-/// What went wrong. No data directory is left then.
-pub fn restore_data_dir(args: &RestoreArgs, json: bool) -> Result<(), TaskError> {
-    run_printing(json, |output| restore::run(args, output))
+impl TaskError {
+    /// Returns the kind of the error, if it is one of a continuous backup or of a folder of snapshots.
+    pub fn backup_error_kind(&self) -> Option<ErrorKind> {
+        match &self.failure {
+            Failure::Backup(error) => Some(error.kind()),
+            _ => None,
+        }
+    }
+
+    /// Leaves out the last line, which says in which state the files are.
+    pub fn without_advice(self) -> TaskError {
+        task_error(self.failure)
+    }
 }
 
-/// Like [`restore_data_dir`], but returns the JSON report and prints nothing.
+/// Inspects the source, and executes the plan if the request accepts each of its losses.
 ///
 /// # Errors
-/// As [`restore_data_dir`].
-pub fn restore_with_report(args: &RestoreArgs) -> Result<serde_json::Value, TaskError> {
-    run_capturing(|output| restore::run(args, output))
+/// What went wrong, or the losses that were not accepted. No data directory is left then.
+pub fn restore(request: RestoreRequest) -> Result<RestoreReport, TaskError> {
+    let restored = interrupt::handle_signals().and_then(|()| commands::restore::restore(request));
+    restored.map_err(with_state_of_files)
 }
 
-pub(crate) fn run_capturing(
-    task: impl FnOnce(&mut Output) -> Outcome,
-) -> Result<serde_json::Value, TaskError> {
-    let mut output = Output::new(true);
-    output.captured = Some(serde_json::Value::Null);
-    interrupt::handle_signals().and_then(|()| task(&mut output)).map_err(task_error)?;
-    Ok(output.captured.take().unwrap_or_default())
-}
-
-/// Compares the directories of stopped members. With `new`, makes a member of a new cluster from the newest, and
-/// gives its user root the password `root_password` if there is one.
+/// Restores the file `args.file` for a caller that goes on with the directory.
 ///
 /// # Errors
-/// As [`restore_data_dir`].
-pub fn recover_cluster(
-    survivors: &[MemberArgs],
-    new: Option<&RestoreArgs>,
-    root_password: Option<&str>,
-    json: bool,
-) -> Result<(), TaskError> {
-    run_printing(json, |output| recover::run(survivors, new, root_password, output))
+/// As [`restore`], but without the advice to run the command again.
+pub fn restore_with_report(args: &RestoreArgs) -> Result<RestoreReport, TaskError> {
+    restore(RestoreRequest::of_backup(args.clone())).map_err(TaskError::without_advice)
 }
 
-/// Compares the directories of stopped etcd members, and makes a data directory from the newest. `release` is the
-/// etcd that ran on them.
-///
+/// Tells the handler of signals that the restored directory is only a step of the calling program.
+pub fn take_over_result() {
+    *interrupt::stage() = interrupt::OutputStage::WithCaller;
+}
+
 /// # Errors
-/// As [`restore_data_dir`].
-pub fn convert_etcd_dirs(
-    members: &[MemberArgs],
-    release: Option<Release>,
-    args: &RestoreArgs,
-    json: bool,
-) -> Result<(), TaskError> {
-    run_printing(json, |output| etcd_dir::run(members, release, args, output))
+/// If the output is closed.
+pub fn print_report(report: RestoreReport, json: bool) -> Result<(), TaskError> {
+    let mut output = Output::new(json);
+    report.print(&mut output).and_then(|()| output.flush()).map_err(with_state_of_files)
 }
 
 /// Returns true if a task was interrupted while it made `dir`, a data directory or a WAL directory. The same task
@@ -135,21 +128,6 @@ pub fn hash_member(dir: &Path, revision: i64) -> Result<HashDone, TaskError> {
 /// As [`hash_member`].
 pub fn hash_database(file: &Path, scratch: &Path, revision: i64) -> Result<HashDone, TaskError> {
     stopped::hash_of_database(file, scratch, revision).map_err(task_error)
-}
-
-/// Begins a command that makes a member with a [`StoreBuilder`]: checks the flags and the directory, and handles
-/// signals from now on.
-///
-/// # Errors
-/// If the flags describe no cluster, or the directory has a member.
-pub fn begin_new_member(args: &RestoreArgs) -> Result<(), TaskError> {
-    let checked = interrupt::handle_signals().and_then(|()| ClusterPlan::from_args(args));
-    checked.and_then(|_| target::refuse_member(&args.dir)).map_err(task_error)
-}
-
-/// Says in which state a failure has left the directory of [`begin_new_member`], and how to proceed.
-pub fn state_of_new_member() -> String {
-    interrupt::line_after_failure()
 }
 
 /// A store that the caller fills. Unless it becomes a member, dropping it removes its files. Each method fails if
@@ -203,25 +181,7 @@ fn task_error(failure: Failure) -> TaskError {
     TaskError { failure, files: None }
 }
 
-fn run_printing(json: bool, task: impl FnOnce(&mut Output) -> Outcome) -> Result<(), TaskError> {
-    let mut output = Output::new(json);
-    let done = interrupt::handle_signals().and_then(|()| task(&mut output));
-    done.and(output.flush()).map_err(|failure| {
-        let files = (!matches!(failure, Failure::OutputClosed)).then(interrupt::line_after_failure);
-        TaskError { failure, files }
-    })
-}
-
-/// Like `recover_cluster` with a new member, but returns the JSON report and prints nothing. The caller moves the
-/// member to its place.
-///
-/// # Errors
-/// As `restore_data_dir`.
-pub fn recover_with_report(
-    survivors: &[MemberArgs],
-    new: &RestoreArgs,
-) -> Result<serde_json::Value, TaskError> {
-    let report = run_capturing(|output| recover::run(survivors, Some(new), None, output))?;
-    *interrupt::stage() = interrupt::OutputStage::WithCaller;
-    Ok(report)
+fn with_state_of_files(failure: Failure) -> TaskError {
+    let says_it_all = matches!(failure, Failure::OutputClosed | Failure::Refused(_));
+    TaskError { failure, files: (!says_it_all).then(interrupt::line_after_failure) }
 }

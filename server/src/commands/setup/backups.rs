@@ -1,16 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Compares the source of `cairn init --from` with the continuous backup that the command can know of.
 //!
-//! Owns      the origin of a restored backup, and the warnings about later points.
+//! Owns      the listing of that backup, and the losses that it shows.
 //! Holds     a backup that cannot be listed never stops a recovery.
 //! Never     changes a backup, or chooses the source.
 
 use super::{
     machine::Machine,
     source::{Source, cairnctl},
-    stores::NO_ENTRY,
 };
-use cairn_member::ClusterOrigin;
+use cairn_restore::{Loss, SourceEnd};
 use serde::Deserialize;
 use std::{
     collections::BTreeMap,
@@ -41,43 +40,7 @@ struct Timeline {
     newest_revision: i64,
 }
 
-/// Returns the origin in the report of `cairnctl restore`. A snapshot names no cluster, and its origin is all zeros.
-pub(super) fn origin(report: &str) -> ClusterOrigin {
-    let (line, revision) = restored_point(report).unwrap_or_default();
-    ClusterOrigin {
-        cluster_id: cluster_of(line).unwrap_or_default(),
-        last_entry: NO_ENTRY,
-        revision,
-        is_copy: false,
-    }
-}
-
-/// Prints what a continuous backup has beyond the point in the report of `cairnctl restore`.
-pub(crate) fn compare_with_point(address: &str, report: &str) {
-    let Some((line, revision)) = restored_point(report) else { return };
-    let timelines = list(cairnctl(), address).unwrap_or_default();
-    for later in timelines.iter().filter(|timeline| timeline.newest_revision > revision) {
-        let end = later.newest_revision;
-        if later.line == line {
-            eprintln!(
-                "The backup continues to revision {end}. The writes after revision {revision} are left out."
-            );
-        } else {
-            warn_of_other_timeline(later);
-        }
-    }
-}
-
-fn warn_of_other_timeline(Timeline { line, newest_revision }: &Timeline) {
-    eprintln!(
-        "Warning: timeline {line} ends at the higher revision {newest_revision}. If its cluster came after this one,\n\
-         its writes are left out, and the certificates that it revoked may work again.\n\
-         If it rotated the CA, rotate it again."
-    );
-}
-
 /// The target of this machine's backup service.
-#[derive(Default)]
 pub(crate) struct ServiceBackup {
     target: String,
     /// It is empty if the target cannot be listed.
@@ -95,38 +58,30 @@ impl ServiceBackup {
         }
     }
 
-    pub(super) fn highest_revision(&self) -> u64 {
-        self.timelines
-            .iter()
-            .map(|timeline| timeline.newest_revision.unsigned_abs())
-            .max()
-            .unwrap_or_default()
+    pub(super) fn highest_revision(&self) -> i64 {
+        self.timelines.iter().map(|timeline| timeline.newest_revision).max().unwrap_or_default()
     }
 
-    /// Prints whether it has later writes than the source, which ends at `origin`.
-    pub(super) fn compare(&self, origin: ClusterOrigin) {
-        let ServiceBackup { target, timelines } = self;
-        let is_own = |timeline: &&Timeline| cluster_of(&timeline.line) == Some(origin.cluster_id);
-        let later = timelines
-            .iter()
-            .filter(|timeline| !is_own(timeline) && timeline.newest_revision > origin.revision);
-        later.for_each(warn_of_other_timeline);
-        match timelines.iter().filter(is_own).max_by_key(|timeline| timeline.newest_revision) {
-            Some(Timeline { line, newest_revision }) if *newest_revision > origin.revision => eprintln!(
-                "Warning: the backup in {target} has later writes, up to revision {newest_revision}.\n\
-             To keep them, restore it with `--line {line}` before clients connect: see docs/recovery.md."
-            ),
-            Some(Timeline { newest_revision, .. }) if *newest_revision == origin.revision => eprintln!(
-                "The backup in {target} ends at revision {newest_revision}.\n\
-             It may still have later revocations and changes of users, which raise no revision."
-            ),
-            Some(timeline) => {
-                eprintln!("The backup in {target} ends at revision {}.", timeline.newest_revision)
-            }
-            None => eprintln!(
-                "A continuous backup may have later writes: compare with `cairnctl backup list TARGET`."
-            ),
-        }
+    /// Returns the timeline of the source's cluster if that goes beyond `end`, and the highest one of another cluster.
+    pub(super) fn losses(&self, end: SourceEnd) -> Vec<Loss> {
+        let later = self.timelines.iter().filter(|timeline| timeline.newest_revision > end.revision);
+        let (own, others): (Vec<_>, Vec<_>) =
+            later.partition(|timeline| cluster_of(&timeline.line) == Some(end.cluster_id));
+        let loss = |timelines: Vec<&Timeline>| {
+            let last = timelines.into_iter().max_by_key(|timeline| timeline.newest_revision)?;
+            let (target, line) = (self.target.clone(), last.line.clone());
+            Some(Loss::LaterBackup { target, line, revision: last.newest_revision })
+        };
+        [own, others].into_iter().filter_map(loss).collect()
+    }
+
+    /// Returns a line for the plan.
+    pub(super) fn fact(&self) -> (String, String) {
+        let state = match self.highest_revision() {
+            0 => "cannot be listed, or is empty".to_owned(),
+            revision => format!("ends at revision {revision}"),
+        };
+        ("backup service".to_owned(), format!("{} {state}", self.target))
     }
 }
 
@@ -136,13 +91,6 @@ fn is_same_target(one: &str, other: &str) -> bool {
         fs::canonicalize(target).unwrap_or_else(|_| target.trim_end_matches('/').into())
     };
     canonical(one) == canonical(other)
-}
-
-/// Returns the timeline and the revision.
-fn restored_point(report: &str) -> Option<(&str, i64)> {
-    let value_of = |name: &str| report.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
-    let revision = value_of("point ")?.strip_prefix("revision ")?.split(',').next()?;
-    Some((value_of("line ")?, revision.parse().ok()?))
 }
 
 /// The id of a timeline begins with that of its cluster.

@@ -9,7 +9,7 @@
 
 use super::error::SetupError;
 use crate::enrollment::ca_chain;
-use cairn_core::registry::AuthorityRecord;
+use cairn_core::registry::{AuthorityRecord, Registry};
 use cairn_host::security::pki::{PkiDir, authority::Authority};
 use std::collections::BTreeMap;
 
@@ -31,6 +31,12 @@ pub(super) enum CaChoice {
 }
 
 impl CaChoice {
+    /// Returns whether this is the CA that the source has recorded in `registry`, or a successor of it.
+    pub(super) fn is_of_source(&self, registry: &Registry) -> bool {
+        let is_related = matches!(self, CaChoice::Saved(_) | CaChoice::Local(Lineage::Same | Lineage::Later));
+        registry.authority.is_some() && is_related
+    }
+
     /// Returns the ids of the existing CAs whose keys the new cluster gets. There are two during a rotation.
     pub(super) fn held_ids(&self, local: &PkiDir) -> Result<Vec<String>, SetupError> {
         let authorities = match self {

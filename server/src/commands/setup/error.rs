@@ -5,6 +5,7 @@
 
 use crate::enrollment::join::JoinError;
 use cairn_host::security::{pki::token::MistypedToken, tls::load::TlsError};
+use cairn_restore::Refusal;
 use std::{fmt::Display, io, path::PathBuf};
 
 const CONTINUES: &str = "Remove the cause, and run the same command again. It continues from here.";
@@ -15,6 +16,8 @@ pub(super) enum SetupError {
     Io { what: String, source: io::Error },
     #[error(transparent)]
     Tls(#[from] TlsError),
+    #[error(transparent)]
+    Refused(#[from] Refusal),
     #[error("{}: {reason}", file.display())]
     Config { file: PathBuf, reason: String },
     #[error("the service of the Debian package needs root: use sudo, or run a member of your own with --dir")]
@@ -111,13 +114,6 @@ pub(super) enum SetupError {
     )]
     SourceRuns(String),
     #[error(
-        "{} records that another cluster has replaced this one. Nothing was changed.\n\
-         The source lacks the writes and revocations of that cluster, so recover that one, or restore its backup.\n\
-         If nothing is left of it, see \"Members of a replaced cluster\" in docs/recovery.md.",
-        .0.display()
-    )]
-    ReplacedSource(PathBuf),
-    #[error(
         "the member here serves cluster {found:x}, and not the restored cluster {expected:x}: stop it, and run the same command again"
     )]
     WrongStore { found: u64, expected: u64 },
@@ -151,12 +147,6 @@ pub(super) enum SetupError {
          To move the machine, first run `cairnctl member remove` in its own cluster, or stop all members of that."
     )]
     StillMember(String),
-    #[error(
-        "the member here has data, which may be newer than the source. Nothing was changed.\n\
-         `cairn init --from {dir}` goes on with them. To give them up, move {dir}/member away.",
-        dir = .0.display()
-    )]
-    OwnStore(PathBuf),
     #[error(
         "a member that was started by hand runs in {}. No store was changed.\n\
          Stop that process, and run the same command again.",

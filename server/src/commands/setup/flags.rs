@@ -4,6 +4,7 @@
 //! A token is not parsed here, because an error would print it.
 
 use cairn_common::syntax::{TimeUnits, parse_time_ns};
+use cairn_restore::LossName;
 use clap::{Args, Parser, value_parser};
 use rustls::pki_types::ServerName;
 use std::{path::PathBuf, time::Duration};
@@ -86,8 +87,9 @@ pub(super) struct InitFlags {
     /// Create a clone with its own CA and name, for example for staging
     #[arg(long, requires = "from")]
     pub copy: bool,
-    /// Stop the other members of this machine's old cluster if they return
-    #[arg(long, requires = "from", conflicts_with = "copy")]
+    /// Fail unless the members of this machine's old cluster can be stopped
+    /// [default: stop them if the source is from that cluster]
+    #[arg(long, requires = "from", conflicts_with = "copy", verbatim_doc_comment)]
     pub replace: bool,
     /// How long member certificates are valid [default: 90d]
     #[arg(long, value_name = "TIME", value_parser = duration)]
@@ -105,9 +107,12 @@ pub(super) struct SourceFlags {
     /// - a running etcd: http://HOST:2379, or https://
     #[arg(long, value_name = "SOURCE", num_args = 1.., verbatim_doc_comment)]
     pub from: Vec<String>,
+    /// Accept these losses, by the names that a refusal has printed
+    #[arg(long, value_name = "NAMES", requires = "from", value_delimiter = ',')]
+    pub accept_loss: Vec<LossName>,
     /// Backup: the revision or time to restore [default: the newest]
     #[arg(long, value_name = "POINT", requires = "from", allow_hyphen_values = true)]
-    to: Option<String>,
+    pub to: Option<String>,
     /// Backup: the age identity file (private key) that decrypts it
     #[arg(long, value_name = "FILE", requires = "from")]
     identity_file: Option<String>,

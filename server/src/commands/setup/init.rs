@@ -15,7 +15,7 @@ use super::{
     error::SetupError,
     flags::InitFlags,
     machine::Machine,
-    rebuild::{self, StoreRebuild},
+    rebuild::{self, StagedStore, StoreRebuild},
     relocate::relocate,
     settings,
     source::{self, Source},
@@ -123,18 +123,18 @@ impl Founder<'_> {
         let machine = self.machine;
         let earlier = self.earlier.as_ref().map(|settings| &settings.member);
         let member = address::choose(&self.flags.member, earlier, address::find_host)?;
-        let rebuild = StoreRebuild { machine, lock, source, flags: self.flags };
         // The new member changes the key that signs, so this comes before its start.
-        let sign = || {
-            ReplacementProof::of_machine(&machine.pki).ok_or(SetupError::NoMemberKey(machine.pki.0.clone()))
-        };
-        let proof = self.flags.replace.then(sign).transpose()?;
-        if let Some(ca) = rebuild.build(&member).await? {
+        let proof = if self.flags.copy { None } else { ReplacementProof::of_machine(&machine.pki) };
+        if self.flags.replace && proof.is_none() {
+            return Err(SetupError::NoMemberKey(machine.pki.0.clone()));
+        }
+        let rebuild = StoreRebuild { machine, lock, source, flags: self.flags, proof: proof.as_ref() };
+        if let Some(StagedStore { ca, replaces }) = rebuild.build(&member).await? {
             self.install_authority(&ca)?;
             machine.service.enable()?;
             machine.service.stop().await?;
             machine.pki.withdraw_tokens(|_| true)?;
-            self.keep_proof(proof)?;
+            self.keep_proof(proof.clone().filter(|_| replaces))?;
             self.write_files(&member, Founding::FromSource)?;
             rebuild.install()?;
         } else if let Some(earlier) = earlier.filter(|earlier| **earlier != member) {
@@ -143,7 +143,7 @@ impl Founder<'_> {
         Ok(member)
     }
 
-    /// Only this run's flag decides about the last cluster. The proofs against its predecessors stay, except in a copy.
+    /// Only this run decides about the last cluster. The proofs against its predecessors stay, except in a copy.
     fn keep_proof(&self, proof: Option<ReplacementProof>) -> Result<(), SetupError> {
         let pki = &self.machine.pki;
         let last = pki.members();
@@ -157,13 +157,13 @@ impl Founder<'_> {
             let others =
                 Vec::from_iter(last.endpoints.iter().filter(|url| Some(*url) != own.as_ref()).cloned());
             let id = &proof.cluster_id;
-            if others.is_empty() {
-                eprintln!("Warning: --replace concerns only cluster {id}, which had no other voter.");
-            } else {
+            if !others.is_empty() {
                 eprintln!(
                     "These voters of cluster {id} will stop if they return:\n  {}",
                     others.join("\n  ")
                 );
+            } else if self.flags.replace {
+                eprintln!("Warning: --replace concerns only cluster {id}, which had no other voter.");
             }
             proofs.insert(0, proof);
         }

@@ -68,10 +68,15 @@ pub(super) fn forget(pki: &PkiDir) -> Result<(), SetupError> {
     Ok(pki.remove(FORMER_MEMBERS_FILE)?)
 }
 
-/// This is no error, because earlier releases made their staging copies in this way.
-pub(crate) async fn warn_if_running(members: &FormerMembers) {
+/// Returns the peer URLs at which something listens.
+pub(super) async fn running(members: &FormerMembers) -> Vec<String> {
     let open = join_all(members.keys().map(|url| first_open(vec![url.clone()]))).await;
-    let open = Vec::from_iter(open.into_iter().flatten());
+    open.into_iter().flatten().collect()
+}
+
+/// This is no refusal, because the new cluster has another CA than these members, or has served already.
+pub(crate) async fn warn_if_running(members: &FormerMembers) {
+    let open = running(members).await;
     if !open.is_empty() {
         eprintln!(
             "Warning: members of the source may still run, at\n  {}\n\

@@ -1,42 +1,91 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What the stores in this machine's data directory, and beside a survivor's, know beyond the source of `cairn init --from`.
 //!
-//! Owns      their highest revision, their rotations and registries, and the warnings about their later writes.
-//! Holds     a store counts with its whole WAL, also one that was moved aside. What cannot be read gets a warning.
+//! Owns      their highest revision, their rotations, registries and users, and the losses that they show.
+//! Holds     a store counts with its whole WAL, also one that was moved aside. One that cannot be read is a loss.
 //! Never     changes a store.
 
 use super::{
     ca_choice::Rotations,
+    source::Source,
     stores::{EMPTY_REVISION, StoreIdentity},
 };
 use crate::enrollment::ca_chain;
-use cairn_core::registry::{Registry, rotated_out};
+use cairn_core::{
+    mirror::UsersStep,
+    registry::{Registry, rotated_out},
+};
+use cairn_restore::{Loss, SourceEnd};
 use std::{
-    collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
 };
 
-pub(super) struct OldStores(BTreeMap<PathBuf, StoreIdentity>);
+pub(super) struct OldStores(Vec<OldStore>);
+
+struct OldStore {
+    dir: PathBuf,
+    role: StoreRole,
+    /// It is that of the last checkpoint if the WAL is unreadable, and `None` if that is unreadable too.
+    identity: Option<StoreIdentity>,
+    error: Option<String>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum StoreRole {
+    /// It is among the survivors, so the plan of the source covers it.
+    Source,
+    /// The member of this machine runs on it.
+    Current,
+    SetAside,
+}
+
+/// What the new cluster leaves behind on purpose.
+#[derive(Clone, Copy)]
+pub(super) struct GivenUp {
+    /// The operator has named a point, or makes a copy.
+    pub later_writes: bool,
+    /// An interrupted restore has built the current store, and no client has written to it.
+    pub current_store: bool,
+}
 
 impl OldStores {
-    /// Reads all stores in `data_dir`, whose member must be stopped, and those that were set aside in `survivors`.
-    pub(super) fn read(data_dir: &Path, survivors: &[PathBuf]) -> OldStores {
+    /// Reads all stores in `data_dir`, whose member must be stopped. A survivor's directory from another machine may
+    /// have that machine's old stores too.
+    pub(super) fn read(data_dir: &Path, source: &Source) -> OldStores {
         let entries =
             |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+        let survivors: &[PathBuf] = if let Source::Survivors(dirs) = source { dirs } else { &[] };
         let others = survivors.iter().filter(|dir| dir.canonicalize().ok() != data_dir.canonicalize().ok());
         let set_aside = others.flat_map(|dir| entries(dir)).filter(|dir| !dir.ends_with("member"));
-        let dirs = entries(data_dir).chain(set_aside);
-        OldStores(dirs.filter_map(|dir| read_most_of(&dir).map(|store| (dir, store))).collect())
+        let mut dirs = Vec::from_iter(entries(data_dir).chain(set_aside));
+        dirs.sort();
+        let read = |dir: PathBuf| {
+            let role = match (dir.ends_with("member"), source.has_dir(data_dir)) {
+                (true, true) => StoreRole::Source,
+                (true, false) => StoreRole::Current,
+                (false, _) => StoreRole::SetAside,
+            };
+            let (identity, error) = match StoreIdentity::read_with_wal(&dir) {
+                Ok(identity) => (Some(identity?), None),
+                Err(error) => (StoreIdentity::read_checkpoint(&dir).ok().flatten(), Some(error.to_string())),
+            };
+            Some(OldStore { dir, role, identity, error })
+        };
+        OldStores(dirs.into_iter().filter_map(read).collect())
     }
 
-    pub(super) fn highest_revision(&self) -> u64 {
-        self.0.values().map(|store| store.revision).max().unwrap_or_default()
+    fn identities(&self) -> impl Iterator<Item = &StoreIdentity> {
+        self.0.iter().filter_map(|store| store.identity.as_ref())
+    }
+
+    pub(super) fn highest_revision(&self) -> i64 {
+        self.identities().map(|store| store.revision).max().unwrap_or_default()
     }
 
     pub(crate) fn rotations(&self) -> Rotations {
         let mut rotations = Rotations::default();
-        for authority in self.0.values().filter_map(|store| store.registry.authority.as_ref()) {
+        for authority in self.identities().filter_map(|store| store.registry.authority.as_ref()) {
             let predecessors = rotations.finished.entry(authority.id.clone()).or_default();
             predecessors.extend(ca_chain::predecessors(&authority.chain));
             predecessors.extend(rotated_out(authority).cloned());
@@ -47,41 +96,46 @@ impl OldStores {
 
     /// The store with the highest revision comes last.
     pub(crate) fn registries(&self) -> Vec<&Registry> {
-        let mut stores = Vec::from_iter(self.0.values());
+        let mut stores = Vec::from_iter(self.identities());
         stores.sort_by_key(|store| store.revision);
         stores.into_iter().map(|store| &store.registry).collect()
     }
 
-    /// The source ends at `revision`. Its cluster is 0 if it names none.
-    pub(crate) fn warn_of_later_writes(&self, cluster_id: u64, revision: u64) {
-        let is_foreign = |store: &StoreIdentity| cluster_id != 0 && store.cluster_id != cluster_id;
-        let is_written = |store: &StoreIdentity| (EMPTY_REVISION + 1..=revision).contains(&store.revision);
-        for (dir, store) in self.0.iter().filter(|(_, store)| is_foreign(store) && is_written(store)) {
-            eprintln!(
-                "{} is from cluster {:x}, and not from the source.\nIt is kept, but its keys are not restored.",
-                dir.display(),
-                store.cluster_id
-            );
-        }
-        for (dir, store) in self.0.iter().filter(|(_, store)| store.revision > revision) {
-            let has = if store.cluster_id == cluster_id { "has" } else { "may have" };
-            eprintln!(
-                "Warning: {} {has} later writes, up to revision {}.\n\
-                 They are left out. That store is kept: see \"Writes in an old store\" in docs/recovery.md.",
-                dir.display(),
-                store.revision
-            );
-        }
+    /// Returns the users with the most changes, among the stores of the source's cluster or of one of these CAs.
+    pub(super) fn newest_users(&self, end: SourceEnd, ca_ids: &[String]) -> Option<&UsersStep> {
+        let is_related = |store: &&StoreIdentity| {
+            let has_ca = store.registry.authority.as_ref().is_some_and(|ca| ca_ids.contains(&ca.id));
+            has_ca || (end.cluster_id != 0 && store.cluster_id == end.cluster_id)
+        };
+        let others = self.0.iter().filter(|store| store.role != StoreRole::Source);
+        let related = others.filter_map(|store| store.identity.as_ref()).filter(is_related);
+        related.map(|store| &store.users).max_by_key(|users| users.revision)
+    }
+
+    /// Returns a loss for each store that may have writes which a source with this `end` lacks.
+    pub(super) fn losses(&self, end: SourceEnd, given_up: GivenUp) -> Vec<Loss> {
+        self.0.iter().filter_map(|store| store.loss(end, given_up)).collect()
     }
 }
 
-fn read_most_of(dir: &Path) -> Option<StoreIdentity> {
-    StoreIdentity::read_with_wal(dir).unwrap_or_else(|error| {
-        eprintln!(
-            "Warning: {error}\n\
-             If that store is newer than the source, its revisions may be reused, and the\n\
-             certificates that it has revoked may work again."
-        );
-        StoreIdentity::read_checkpoint(dir).ok().flatten()
-    })
+impl OldStore {
+    fn loss(&self, end: SourceEnd, given_up: GivenUp) -> Option<Loss> {
+        let is_current = self.role == StoreRole::Current;
+        if self.role == StoreRole::Source || (is_current && given_up.current_store) {
+            return None;
+        }
+        let dir = self.dir.display().to_string();
+        if let Some(reason) = self.error.clone() {
+            return Some(Loss::UnreadStore { dir, reason });
+        }
+        let StoreIdentity { cluster_id, revision, .. } = *self.identity.as_ref()?;
+        let is_certain = end.cluster_id != 0 && cluster_id == end.cluster_id;
+        // The revisions of two clusters cannot be compared, so any key of the current store counts.
+        let is_lost = if is_current && !is_certain {
+            revision > EMPTY_REVISION
+        } else {
+            revision > end.revision.max(EMPTY_REVISION) && !given_up.later_writes
+        };
+        is_lost.then_some(Loss::OldStore { dir, revision, is_certain })
+    }
 }

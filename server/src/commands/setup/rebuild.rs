@@ -2,44 +2,49 @@
 //! The part of `cairn init --from` that puts a store from a backup or from directories in place.
 //!
 //! Owns      the order of these steps, and the marker file by which the same command continues after an interruption.
-//! Holds     1. nothing here changes before the new store is whole, and its CA is chosen;
-//!           2. a store gives way only if it is empty or a source, and its cluster has no quorum;
+//! Holds     1. nothing here changes before the new store is whole, its CA is chosen, and each loss is accepted;
+//!           2. a store gives way only if its cluster has no quorum, and it is a source, or its loss is accepted;
 //!           3. the marker only says which store to expect. If that is not on the disk, it is built again;
 //!           4. a staged store is built again too while its source exists, because that may have changed since.
 //! Never     removes a store that a member has used.
 
 use super::{
-    backups::{self, ServiceBackup},
-    ca_choice::{self, CaChoice, Lineage},
+    backups::ServiceBackup,
+    ca_choice::{self, CaChoice},
     cluster::ClusterClient,
     error::SetupError,
     flags::InitFlags,
     machine::Machine,
     old_cluster,
-    old_stores::OldStores,
-    source::{STAGE_DIR, Source},
+    old_stores::{GivenUp, OldStores},
+    source::{self, STAGE_DIR, Source},
     stores::{self, EMPTY_REVISION, StoreIdentity},
     trust,
 };
-use cairn_core::registry::{REPLACED_FILE, Registry};
-use cairn_host::{
-    process::SKIPPED_REVISIONS,
-    security::pki::{MemberAddress, PkiDir},
-};
+use crate::enrollment::replacement::{FormerMembers, ReplacementProof};
+use cairn_common::text::shell_word;
+use cairn_core::registry::Registry;
+use cairn_host::security::pki::{MemberAddress, PkiDir};
 use cairn_member::ClusterOrigin;
+use cairn_restore::{Accepted, Loss, LossName, Plan, SourceEnd, bump_by_clock, choose_users, fact_lines};
 use serde::{Deserialize, Serialize};
 use std::{
     fs::{self, File},
     io,
     path::{Path, PathBuf},
+    process::Command,
+    time::SystemTime,
 };
 
 /// It exists from the moment at which the new store is whole until the cluster is set up. Its first line has the
 /// source, and its second an [`ExpectedStore`], which 0.3.0 did not write.
 const MARK_FILE: &str = "source";
 const SALVAGE_REPORT: &str = "member/salvage.json";
-/// The second build has a known bump, so the third has the right one.
-const BUILDS_MAX: usize = 3;
+/// Neither a store nor a snapshot has these, and `cairn init` begins with its own.
+const UNRECORDED_FLAGS: &str = "\
+The source does not record the flags of its members. If they had these, set them again:
+  with `cairnctl setting set`: max-request-bytes, quota-backend-bytes, auto-compaction-retention
+  in each member's cairn.yml: heartbeat-interval, election-timeout, listen-metrics-urls, and all others";
 
 pub(crate) struct StoreRebuild<'a> {
     pub machine: &'a Machine,
@@ -47,6 +52,8 @@ pub(crate) struct StoreRebuild<'a> {
     pub lock: &'a File,
     pub source: &'a Source,
     pub flags: &'a InitFlags,
+    /// It stops the cluster in which this machine last ran.
+    pub proof: Option<&'a ReplacementProof>,
 }
 
 /// The store that the new cluster must have.
@@ -57,18 +64,17 @@ pub(crate) struct ExpectedStore {
     pub origin: String,
     /// The revision at which the store was built.
     #[serde(default)]
-    revision: u64,
-    /// What the builder has printed about the source and its losses.
+    revision: i64,
+    /// What was printed about the source and its losses.
     #[serde(default)]
     report: String,
 }
 
-struct BuiltStore {
-    store: StoreIdentity,
-    /// What the builder has printed.
-    report: String,
-    /// The revisions that it has skipped. From a continuous backup it may have skipped more.
-    bump: u64,
+/// A whole new store that waits beside the present one.
+pub(super) struct StagedStore {
+    pub ca: CaChoice,
+    /// It continues the cluster of this machine, whose other members must therefore stop.
+    pub replaces: bool,
 }
 
 pub(crate) fn expected_store(machine: &Machine) -> Option<ExpectedStore> {
@@ -111,7 +117,7 @@ impl StoreRebuild<'_> {
 
     /// Builds the new store beside the present one, and chooses its CA. Returns `None` if an earlier run has put it in
     /// place already.
-    pub(super) async fn build(&self, member: &MemberAddress) -> Result<Option<CaChoice>, SetupError> {
+    pub(super) async fn build(&self, member: &MemberAddress) -> Result<Option<StagedStore>, SetupError> {
         let stage = self.stage()?;
         if self.has_mark() {
             let data_dir = self.machine.data_dir()?;
@@ -179,130 +185,189 @@ impl StoreRebuild<'_> {
         last.cluster_id != format!("{:x}", store.cluster_id) || last.endpoints.len() <= 1
     }
 
-    /// A survivor's directory from another machine may have that machine's old stores too.
     fn old_stores(&self) -> Result<OldStores, SetupError> {
-        let survivors: &[PathBuf] = if let Source::Survivors(dirs) = self.source { dirs } else { &[] };
-        Ok(OldStores::read(&self.machine.data_dir()?, survivors))
+        Ok(OldStores::read(&self.machine.data_dir()?, self.source))
     }
 
-    async fn stage_store(&self, member: &MemberAddress, stage: &Path) -> Result<CaChoice, SetupError> {
+    async fn stage_store(&self, member: &MemberAddress, stage: &Path) -> Result<StagedStore, SetupError> {
+        remove_stage(stage)?;
         let old_stores = self.old_stores()?;
-        let service = if self.flags.copy { None } else { ServiceBackup::list(self.machine, self.source) };
-        let highest =
-            old_stores.highest_revision().max(service.as_ref().map_or(0, ServiceBackup::highest_revision));
-        let BuiltStore { store, report, bump } = self.build_above(highest, member, stage)?;
-        eprintln!("{report}\n");
-        let origin = self.origin(&report);
-        if origin.is_some_and(|origin| origin.cluster_id == 0) {
-            eprintln!("The snapshot ends at revision {}.", store.revision.saturating_sub(bump));
-        }
-        if store.revision == bump + EMPTY_REVISION {
+        eprintln!("Reading the source.");
+        let plan = self.plan(member, stage, &old_stores)?;
+        let accepted = self.accept(&plan)?;
+        let mut report = fact_lines(&plan.facts);
+        eprintln!("{report}");
+        let (store, revision) = self.execute(&plan, &accepted, member, stage)?;
+        if revision == EMPTY_REVISION {
             eprintln!("Warning: the source has never had a key, so the new cluster is empty.");
         }
-        self.warn_of_other_losses(origin, &report, service.as_ref());
-        let choice = self.choose_ca(stage, &store, &old_stores)?;
-        let held_ids = choice.held_ids(&self.machine.pki)?;
+
+        // The CA and the users of the source are known only now.
+        let staged = self.choose_ca(stage, &store, &old_stores)?;
+        let held_ids = staged.ca.held_ids(&self.machine.pki)?;
         // A copy that is made again keeps its own CA, and so it must keep its own revocations.
         let registry = trust::inherit(stage, &store.registry, &old_stores, &held_ids)?;
-        match &choice {
-            _ if registry.authority.is_some() => {}
-            CaChoice::Saved(pki) => trust::warn_of_unrecorded(pki),
-            _ => trust::warn_of_unrecorded(&self.machine.pki),
+        let old_members = self.old_members(&store.registry, &registry);
+        let mut losses = Vec::new();
+        let newer_users = old_stores.newest_users(plan.end, &held_ids);
+        if let Some(newer) = newer_users.filter(|newer| newer.revision > store.users.revision)
+            && let Some(choice) = choose_users(&store.users, newer, &self.flags.source.accept_loss)
+        {
+            trust::replace_users(stage, &store.users, &choice.users)?;
+            losses.extend(choice.loss);
         }
+        losses.extend(self.running_source(&plan, &store, &staged, &old_members).await);
+        let accepted_later = self.accept(&Plan { losses, ..Plan::default() })?;
+
+        for notice in accepted.notices().into_iter().chain(accepted_later.notices()) {
+            eprintln!("{notice}");
+            report += &format!("{notice}\n");
+        }
+        self.warn_of_unknown(&plan, &registry, &staged.ca);
         if self.flags.copy {
             old_cluster::forget(&self.machine.pki)?;
-        } else {
-            match origin.filter(|origin| origin.cluster_id != 0) {
-                Some(origin) => {
-                    old_stores.warn_of_later_writes(origin.cluster_id, origin.revision.unsigned_abs())
-                }
-                None => old_stores.warn_of_later_writes(0, store.revision.saturating_sub(bump)),
-            }
-            self.look_for_old_members(&store.registry, &registry, &held_ids).await?;
+        } else if store.registry.authority.as_ref().is_none_or(|ca| !held_ids.contains(&ca.id)) {
+            // With the CA of the source, every leader of the new cluster would find them in its registry.
+            old_cluster::remember(&self.machine.pki, old_members)?;
         }
-        let origin = origin.map(|origin| ClusterOrigin { is_copy: self.flags.copy, ..origin });
-        let origin = origin.map(|origin| origin.to_string()).unwrap_or_default();
+        let origin = match self.source {
+            Source::StoppedEtcd(_) | Source::RunningEtcd(_) => String::new(),
+            _ => {
+                let origin = stores::origin_of(SourceEnd { revision, ..plan.end });
+                ClusterOrigin { is_copy: self.flags.copy, ..origin }.to_string()
+            }
+        };
         let expected =
             ExpectedStore { cluster_id: store.cluster_id, origin, revision: store.revision, report };
         let expected = serde_json::to_string(&expected).expect("it has only text and numbers");
         self.machine.pki.write(MARK_FILE, &(self.mark() + &expected))?;
-        Ok(choice)
+        Ok(staged)
     }
 
-    /// Builds the store, and builds it again with a larger bump if an earlier cluster has used its revisions. The source's
-    /// revision is unknown until the first build has read it.
-    fn build_above(
+    /// Returns the plan of the source, with what the stores and the backup service of this machine have beyond it.
+    fn plan(&self, member: &MemberAddress, stage: &Path, old_stores: &OldStores) -> Result<Plan, SetupError> {
+        let mut plan = source::read_plan(self.builder(member, stage)?)?;
+        let given_up = GivenUp {
+            later_writes: self.flags.copy || self.flags.source.to.is_some(),
+            current_store: is_unfinished(self.machine) && self.is_unwritten(&self.machine.data_dir()?),
+        };
+        plan.losses.extend(old_stores.losses(plan.end, given_up));
+        plan.highest_revision = plan.highest_revision.max(old_stores.highest_revision());
+        let service = if self.flags.copy { None } else { ServiceBackup::list(self.machine, self.source) };
+        if let Some(service) = service {
+            plan.facts.push(service.fact());
+            plan.highest_revision = plan.highest_revision.max(service.highest_revision());
+            if !given_up.later_writes {
+                plan.losses.extend(service.losses(plan.end));
+            }
+        }
+        Ok(plan)
+    }
+
+    /// Returns the losses that the operator has named, and those that the command implies.
+    fn accepted_names(&self) -> Vec<LossName> {
+        let mut names = self.flags.source.accept_loss.clone();
+        // The bump compacts the history in any case.
+        names.push(LossName::History);
+        if self.flags.copy {
+            // The source keeps its later writes, and its certificates do not open a cluster with another CA.
+            names.extend([LossName::MissingVoters, LossName::LaterWrites, LossName::Revocations]);
+        }
+        names
+    }
+
+    fn accept(&self, plan: &Plan) -> Result<Accepted, SetupError> {
+        let words = std::env::args_os().map(|word| shell_word(&word.to_string_lossy()));
+        Ok(plan.accept(&self.accepted_names(), &Vec::from_iter(words).join(" "))?)
+    }
+
+    /// Returns the command of `cairnctl` that builds the store in `stage`.
+    fn builder(&self, member: &MemberAddress, stage: &Path) -> Result<Command, SetupError> {
+        let ca_dir = (!self.flags.copy).then(|| staged_ca_dir(stage));
+        let mut command = self.source.builder(&self.flags.source, ca_dir.as_ref());
+        command.arg("--data-dir").arg(stage);
+        command.arg(format!("--name={}", member.name));
+        command.arg(format!("--initial-advertise-peer-urls={}", member.peer_url()));
+        command.args(self.accepted_names().iter().map(|name| format!("--accept-loss={name}")));
+        // The builder outlives a killed `init`. It then keeps the lock, so that no other run shares its stage.
+        command.stdin(self.lock.try_clone().map_err(SetupError::io("pass the lock to cairnctl"))?);
+        command.stderr(io::stderr());
+        Ok(command)
+    }
+
+    /// Builds the store. Also returns the revision of the source, which a running backup may have raised since the plan.
+    fn execute(
         &self,
-        highest: u64,
+        plan: &Plan,
+        _accepted: &Accepted,
         member: &MemberAddress,
         stage: &Path,
-    ) -> Result<BuiltStore, SetupError> {
-        let skips_revisions = matches!(self.source, Source::Backup(_) | Source::Survivors(_));
-        let mut bump = None;
-        for _ in 0..BUILDS_MAX {
-            let report = self.run_builder(member, stage, bump)?;
-            let store = StoreIdentity::read(stage)?.ok_or(SetupError::UnreadSource)?;
-            // The margin is for the writes that only other members of that store's cluster had.
-            let shortfall = highest.saturating_add(SKIPPED_REVISIONS / 2).saturating_sub(store.revision);
-            if shortfall == 0 || !skips_revisions {
-                let bump = if skips_revisions { bump.unwrap_or(SKIPPED_REVISIONS) } else { 0 };
-                return Ok(BuiltStore { store, report, bump });
-            }
-            eprintln!("A store or a backup has reached revision {highest}, so more revisions are skipped.");
-            bump = Some(bump.unwrap_or(SKIPPED_REVISIONS) + shortfall.next_multiple_of(SKIPPED_REVISIONS));
+    ) -> Result<(StoreIdentity, i64), SetupError> {
+        let mut command = self.builder(member, stage)?;
+        let mut bump = 0;
+        // The clients of an etcd keep their revisions, unless `cairnctl` finds that writes may be missing.
+        if !matches!(self.source, Source::StoppedEtcd(_)) {
+            bump = bump_by_clock(plan.end.revision, plan.highest_revision, SystemTime::now()).get();
+            command.arg(format!("--bump-revision={bump}"));
         }
-        Err(SetupError::UnreadSource)
+        if matches!(self.source, Source::Survivors(_)) {
+            command.arg("--mark-compacted");
+        }
+        source::run(command)?;
+        let store = StoreIdentity::read(stage)?.ok_or(SetupError::UnreadSource)?;
+        let revision = store.revision.saturating_sub_unsigned(bump);
+        Ok((store, revision))
     }
 
-    /// The builder's report covers only the source as it is now.
-    fn warn_of_other_losses(
-        &self,
-        origin: Option<ClusterOrigin>,
-        report: &str,
-        service: Option<&ServiceBackup>,
-    ) {
-        if let Source::Survivors(dirs) = self.source {
-            for file in dirs.iter().map(|dir| dir.join(SALVAGE_REPORT)).filter(|file| file.exists()) {
-                eprintln!(
-                    "Warning: the source was salvaged. What that lost is listed in\n{}.",
-                    file.display()
-                );
-            }
-        }
-        let Some(origin) = origin.filter(|_| !self.flags.copy) else { return };
-        match self.source {
-            Source::Survivors(_) => service.unwrap_or(&ServiceBackup::default()).compare(origin),
-            Source::Backup(_) if origin.cluster_id == 0 => eprintln!(
-                "Warning: a snapshot lacks later revocations and CA rotations. Check\n\
-                 `cairnctl certificate list`, and repeat them."
-            ),
-            Source::Backup(address) => {
-                backups::compare_with_point(address, report);
-                if let Some(service) = service {
-                    service.compare(origin);
-                }
-            }
-            Source::StoppedEtcd(_) | Source::RunningEtcd(_) => {}
-        }
-    }
-
-    async fn look_for_old_members(
-        &self,
-        of_source: &Registry,
-        inherited: &Registry,
-        held_ids: &[String],
-    ) -> Result<(), SetupError> {
+    fn old_members(&self, of_source: &Registry, inherited: &Registry) -> FormerMembers {
         let mut members = old_cluster::recorded_members(of_source);
         members.extend(old_cluster::recorded_members(inherited));
         if of_source.authority.is_none() {
             members.extend(old_cluster::members_with_flags(self.source));
         }
-        old_cluster::warn_if_running(&members).await;
-        // With the CA of the source, every leader of the new cluster finds them in its registry.
-        if of_source.authority.as_ref().is_some_and(|authority| held_ids.contains(&authority.id)) {
-            return Ok(());
+        members
+    }
+
+    /// Returns a loss if members that share their clients with the new cluster run, and would not stop.
+    async fn running_source(
+        &self,
+        plan: &Plan,
+        store: &StoreIdentity,
+        staged: &StagedStore,
+        members: &FormerMembers,
+    ) -> Option<Loss> {
+        // This machine may have been in an earlier cluster of the same CA. A snapshot does not tell.
+        let is_source = |proof: &ReplacementProof| {
+            plan.end.cluster_id == 0 || proof.cluster_id == format!("{:x}", plan.end.cluster_id)
+        };
+        if self.flags.copy || (staged.replaces && self.proof.is_some_and(is_source)) {
+            return None;
         }
-        old_cluster::remember(&self.machine.pki, members)
+        if !staged.ca.is_of_source(&store.registry) {
+            old_cluster::warn_if_running(members).await;
+            return None;
+        }
+        let peer_urls = old_cluster::running(members).await;
+        (!peer_urls.is_empty()).then_some(Loss::RunningSource { peer_urls })
+    }
+
+    /// Prints what no file shows, so that only the operator can check it.
+    fn warn_of_unknown(&self, plan: &Plan, registry: &Registry, ca: &CaChoice) {
+        if let Source::Survivors(dirs) = self.source {
+            for file in dirs.iter().map(|dir| dir.join(SALVAGE_REPORT)).filter(|file| file.exists()) {
+                eprintln!("The source was salvaged. What that lost is listed in\n{}.", file.display());
+            }
+        }
+        if matches!(self.source, Source::Backup(_)) && plan.end.cluster_id == 0 && !self.flags.copy {
+            eprintln!(
+                "Warning: a snapshot lacks later revocations and CA rotations. Check\n\
+                 `cairnctl certificate list`, and repeat them."
+            );
+        }
+        if registry.authority.is_none() {
+            eprintln!("{UNRECORDED_FLAGS}");
+            trust::warn_of_unrecorded(if let CaChoice::Saved(pki) = ca { pki } else { &self.machine.pki });
+        }
     }
 
     fn choose_ca(
@@ -310,7 +375,7 @@ impl StoreRebuild<'_> {
         stage: &Path,
         store: &StoreIdentity,
         old_stores: &OldStores,
-    ) -> Result<CaChoice, SetupError> {
+    ) -> Result<StagedStore, SetupError> {
         let mut saved = self.source.ca_dirs_beside();
         saved.push(staged_ca_dir(stage));
         let rotations = old_stores.rotations();
@@ -321,9 +386,8 @@ impl StoreRebuild<'_> {
             &rotations,
             self.flags.copy,
         )?;
-        if self.flags.replace
-            && (store.registry.authority.is_none() || choice == CaChoice::Local(Lineage::Unrelated))
-        {
+        let replaces = self.proof.is_some() && choice.is_of_source(&store.registry);
+        if self.flags.replace && !replaces {
             return Err(SetupError::ForeignReplacement);
         }
         // A source that records no CA may have had this one later. A repeated command has made the CA itself.
@@ -332,18 +396,7 @@ impl StoreRebuild<'_> {
         if self.flags.copy && is_unknown && pki.settings_if_any()?.is_some() {
             return Err(SetupError::SharedCa(pki.0.clone()));
         }
-        Ok(choice)
-    }
-
-    /// Returns the cluster of Cairn that the source comes from, and where the source ends.
-    fn origin(&self, report: &str) -> Option<ClusterOrigin> {
-        match self.source {
-            Source::Survivors(dirs) => {
-                dirs.iter().filter_map(|dir| stores::read_end(dir)).max_by_key(|end| end.last_entry)
-            }
-            Source::Backup(_) => Some(backups::origin(report)),
-            Source::StoppedEtcd(_) | Source::RunningEtcd(_) => None,
-        }
+        Ok(StagedStore { ca: choice, replaces })
     }
 
     async fn check_place(&self) -> Result<(), SetupError> {
@@ -357,22 +410,13 @@ impl StoreRebuild<'_> {
         if let Source::Survivors(dirs) = self.source
             && !self.flags.copy
         {
-            let mut records = dirs.iter().map(|dir| dir.join("member").join(REPLACED_FILE));
-            if let Some(record) = records.find(|record| record.exists()) {
-                return Err(SetupError::ReplacedSource(record));
-            }
             old_cluster::check_stopped(dirs).await?;
         }
         let data_dir = machine.data_dir()?;
         if self.source.has_dir(&data_dir) {
             return Ok(());
         }
-        if is_unfinished(machine) && self.is_unwritten(&data_dir) {
-            return Ok(());
-        }
-        if machine.has_secured_store()? {
-            return Err(SetupError::OwnStore(data_dir));
-        }
+        // The plan compares the store of a member that `init` or `join` has set up.
         machine.check_old_member(false).await
     }
 
@@ -388,39 +432,7 @@ impl StoreRebuild<'_> {
     fn is_unwritten(&self, data_dir: &Path) -> bool {
         let Some(end) = stores::read_end(data_dir) else { return false };
         let built = expected_store(self.machine).filter(|expected| expected.cluster_id == end.cluster_id);
-        end.revision.unsigned_abs() <= built.map_or(EMPTY_REVISION, |built| built.revision)
-    }
-
-    /// Returns the builder's report, and prints that of a failure.
-    fn run_builder(
-        &self,
-        member: &MemberAddress,
-        stage: &Path,
-        bump: Option<u64>,
-    ) -> Result<String, SetupError> {
-        remove_stage(stage)?;
-        let ca_dir = (!self.flags.copy).then(|| staged_ca_dir(stage));
-        let mut command = self.source.builder(&self.flags.source, ca_dir.as_ref(), bump);
-        command.arg("--data-dir").arg(stage).args([
-            format!("--name={}", member.name),
-            format!("--initial-advertise-peer-urls={}", member.peer_url()),
-            // The new cluster gets another id, so that the members of the old one cannot take it for theirs.
-            format!("--initial-cluster-token=cairn-{:016x}", fastrand::u64(..)),
-        ]);
-        // The builder outlives a killed `init`. It then keeps the lock, so that no other run shares its stage.
-        command.stdin(self.lock.try_clone().map_err(SetupError::io("pass the lock to cairnctl"))?);
-        eprintln!("Reading the source.");
-        let output = command.stderr(io::stderr()).output().map_err(SetupError::io("run cairnctl"))?;
-        let report = String::from_utf8_lossy(&output.stdout);
-        let report = report.trim_end();
-        if !output.status.success() {
-            eprintln!("{report}\n");
-            return Err(SetupError::UnreadSource);
-        }
-        // Its last one or two paragraphs tell how to start the member by hand.
-        let facts = report.rsplit_once("\n\n").map_or(report, |(facts, _)| facts);
-        let facts = facts.split("\n\nMake all new members").next().unwrap_or(facts);
-        Ok(facts.to_owned())
+        end.revision <= built.map_or(EMPTY_REVISION, |built| built.revision)
     }
 
     /// Moves the present store aside, and the new one to its place.

@@ -5,12 +5,13 @@
 //! Holds     an old store that may have writes which the cluster lacks is named as such.
 //! Never     changes a store.
 
-use super::{error::SetupError, source::cairnctl};
+use super::{error::SetupError, source};
 use cairn_core::{
+    mirror::UsersStep,
     registry::Registry,
     repair::{recorded_members, store_file},
     replay::replay,
-    state::{CLUSTER_ID, stored_registry},
+    state::{CLUSTER_ID, stored_auth, stored_registry},
 };
 use cairn_engine::{
     View,
@@ -21,20 +22,21 @@ use cairn_engine::{
 use cairn_member::ClusterOrigin;
 use cairn_mvcc::{InspectedStore, SCHEMA, SmallTree};
 use cairn_proto::membershippb::Member;
-use serde_json::Value;
+use cairn_restore::{SourceEnd, users_of};
 use std::{error::Error, io, path::Path, sync::Arc};
 
 /// The revision of a store that no client has written to.
-pub(crate) const EMPTY_REVISION: u64 = 1;
+pub(crate) const EMPTY_REVISION: i64 = 1;
 /// The last entry of an origin that is a backup.
-pub(crate) const NO_ENTRY: (u64, u64) = (0, 0);
+const NO_ENTRY: (u64, u64) = (0, 0);
 
 /// What a store says about its cluster.
 pub(crate) struct StoreIdentity {
     /// 0 if the store has none yet.
     pub cluster_id: u64,
-    pub revision: u64,
+    pub revision: i64,
     pub registry: Registry,
+    pub users: UsersStep,
 }
 
 type ReadResult<T> = Result<T, Box<dyn Error>>;
@@ -66,20 +68,25 @@ impl StoreIdentity {
         })
     }
 
-    fn decode((revision, pairs): Metadata) -> ReadResult<StoreIdentity> {
+    fn decode(Metadata { revision, meta: pairs, auth }: Metadata) -> ReadResult<StoreIdentity> {
         let registry = stored_registry(&pairs)?;
         let id = pairs.iter().find(|(key, _)| key == CLUSTER_ID).and_then(|(_, id)| id.first_chunk());
         let cluster_id = id.copied().map_or(0, u64::from_be_bytes);
-        Ok(StoreIdentity { cluster_id, revision, registry })
+        Ok(StoreIdentity { cluster_id, revision, registry, users: users_of(&stored_auth(auth)?) })
     }
 }
 
-/// The revision, and the pairs of the tree `Meta`.
-type Metadata = (u64, Vec<(bytes::Bytes, bytes::Bytes)>);
+/// The revision, and the pairs of two trees.
+struct Metadata {
+    revision: i64,
+    meta: Vec<(bytes::Bytes, bytes::Bytes)>,
+    auth: Vec<(bytes::Bytes, bytes::Bytes)>,
+}
 
 fn read_metadata(view: View) -> cairn_engine::Result<Metadata> {
     let store = InspectedStore::new(view)?;
-    Ok((store.revision().unsigned_abs(), store.small_scan(SmallTree::Meta)?))
+    let (meta, auth) = (store.small_scan(SmallTree::Meta)?, store.small_scan(SmallTree::Auth)?);
+    Ok(Metadata { revision: store.revision(), meta, auth })
 }
 
 fn read_if_any(
@@ -104,12 +111,15 @@ pub(super) fn voters(data_dir: &Path) -> Vec<Member> {
 
 /// Returns the cluster and the end of a stopped member, with its whole WAL applied.
 pub(super) fn read_end(data_dir: &Path) -> Option<ClusterOrigin> {
-    let output = cairnctl().args(["recover", "--json"]).arg(data_dir).output().ok()?;
-    let report: Value = serde_json::from_slice(&output.stdout).ok()?;
-    let survivor = &report["survivors"][0];
-    let cluster_id = u64::from_str_radix(survivor["cluster_id"].as_str()?, 16).ok()?;
-    let last_entry = (survivor["term"].as_u64()?, survivor["index"].as_u64()?);
-    Some(ClusterOrigin { cluster_id, last_entry, revision: survivor["revision"].as_i64()?, is_copy: false })
+    let mut command = source::cairnctl();
+    command.arg("recover").arg(data_dir);
+    source::read_plan(command).ok().map(|plan| origin_of(plan.end))
+}
+
+/// A snapshot names no cluster, and its origin is all zeros.
+pub(super) fn origin_of(end: SourceEnd) -> ClusterOrigin {
+    let revision = if end.cluster_id == 0 { 0 } else { end.revision };
+    ClusterOrigin { cluster_id: end.cluster_id, last_entry: (end.term, end.index), revision, is_copy: false }
 }
 
 /// Returns a warning unless a cluster with this `origin` has all writes of a store with this `end`.

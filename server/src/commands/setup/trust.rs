@@ -1,15 +1,19 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Writes the CA and the revocations that this machine's old stores know into the store that `cairn init --from` has built.
+//! Writes the CA, the revocations and the users that this machine's old stores know into the store that `cairn init --from` has built.
 //!
 //! Holds     every checkpoint that the member could start from has the change.
-//! Never     decides what is newer: `cairn_core::registry` does.
+//! Never     decides what is newer: `cairn_core::registry` and `cairn_restore` do.
 
 use super::{error::SetupError, old_stores::OldStores, stores::StoreIdentity};
 use cairn_common::text::shell_word;
-use cairn_core::registry::{Registry, Revocation, inherit_trust, write_registry};
+use cairn_core::{
+    auth::records,
+    mirror::UsersStep,
+    registry::{Registry, Revocation, inherit_trust, write_registry},
+};
 use cairn_engine::{Db, Options, format::slot::SLOTS};
 use cairn_host::security::pki::{PkiDir, authority::NEW_MARK_FILE};
-use cairn_mvcc::{SCHEMA, Store};
+use cairn_mvcc::{Batch, SCHEMA, SmallTree, Store};
 use std::{error::Error, io, path::Path};
 
 /// Returns the registry that the store in `stage` now has. `held_ids` are the CAs of the new cluster.
@@ -26,12 +30,29 @@ pub(super) fn inherit(
     }
     let failed =
         |reason: String| SetupError::io("record the revocations of the old stores")(io::Error::other(reason));
-    write(&stage.join("member"), restored, &merged).map_err(|error| failed(error.to_string()))?;
+    edit(stage, |batch| Ok(write_registry(batch, restored, &merged)?))
+        .map_err(|error| failed(error.to_string()))?;
     if StoreIdentity::read(stage)?.is_none_or(|store| store.registry != merged) {
         return Err(failed("the new store does not have them".to_owned()));
     }
     report(restored, &merged);
     Ok(merged)
+}
+
+/// Replaces the `present` users and roles of the store in `stage`.
+pub(super) fn replace_users(stage: &Path, present: &UsersStep, new: &UsersStep) -> Result<(), SetupError> {
+    let pairs = |state: &UsersStep| records::all(state.enabled, state.revision, &state.users, &state.roles);
+    let replace = |batch: &mut Batch<'_>| {
+        for (key, _) in pairs(present) {
+            batch.small_delete(SmallTree::Auth, &key)?;
+        }
+        for (key, value) in pairs(new) {
+            batch.small_put(SmallTree::Auth, &key, value)?;
+        }
+        Ok(())
+    };
+    edit(stage, replace)
+        .map_err(|error| SetupError::io("record the users")(io::Error::other(error.to_string())))
 }
 
 /// Call this if the first store of a cluster has no record of the CA in `pki`.
@@ -45,13 +66,16 @@ pub(crate) fn warn_of_unrecorded(pki: &PkiDir) {
     }
 }
 
-fn write(dir: &Path, present: &Registry, new: &Registry) -> Result<(), Box<dyn Error>> {
-    let (db, _) = Db::open(dir, SCHEMA, Options::default())?;
+fn edit(
+    stage: &Path,
+    change: impl Fn(&mut Batch<'_>) -> Result<(), Box<dyn Error>>,
+) -> Result<(), Box<dyn Error>> {
+    let (db, _) = Db::open(&stage.join("member"), SCHEMA, Options::default())?;
     let meta = db.view().meta().clone();
     let mut store = Store::open(db.clone())?;
     for _ in 0..SLOTS {
         let mut batch = store.batch()?;
-        write_registry(&mut batch, present, new)?;
+        change(&mut batch)?;
         batch.commit(meta.applied_index, meta.applied_term)?;
         db.checkpoint()?;
     }

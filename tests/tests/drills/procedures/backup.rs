@@ -62,7 +62,7 @@ fn backups(drill: &Drill) -> Vec<PathBuf> {
 /// Makes the directory of each member with a command of `cairnctl`, and starts them. Returns the bump of the revision.
 pub(super) async fn restore(drill: &mut Drill, members: &mut [Server], command: &str) -> i64 {
     let bump = if drill.rng.random_ratio(1, 4) { BUMP } else { 0 };
-    let flags = if bump == 0 { String::new() } else { format!("--bump-revision={bump} --mark-compacted") };
+    let flags = format!("--bump-revision={bump} --mark-compacted={}", bump > 0);
     for index in 0..members.len() {
         let line = format!("{command} {} {flags}", restore_flags(members, index));
         drill.run(Step::cairnctl(line).makes_member(&mut members[index]), &mut []).await;
@@ -86,7 +86,7 @@ pub(super) async fn from_files(drill: &mut Drill) {
     let mut new = drill.new_members(&drill.cairn_program());
     for index in 0..new.len() {
         let flags = restore_flags(&new, index).replace("--data-dir=", "");
-        let line = format!("restore today.backup {flags} --initial-cluster-token=restored");
+        let line = format!("restore today.backup {flags}");
         drill.run(Step::engine(line).makes_member(&mut new[index]), &mut []).await;
     }
     drill.start_restored(&mut new).await;

@@ -48,7 +48,8 @@ pub(crate) async fn recover_lost_quorum(drill: &mut Drill) -> Vec<Server> {
     );
 
     let mut new = drill.new_members(&drill.cairn_program());
-    let bump = restore(drill, &mut new, &command).await;
+    let accepted = if left == 1 { "--accept-loss=missing-voters" } else { "" };
+    let bump = restore(drill, &mut new, &format!("{command} {accepted}")).await;
     drill.verify_restored(&new, required, Changes { bump, ..Changes::default() }).await;
     new
 }

@@ -6,53 +6,30 @@
 //! Never     chooses a snapshot: the operator names the file.
 
 use super::reader::BackupReader;
-use crate::{
-    error::{BackupError, Result},
-    files::{folder, read_pairs},
-};
+use crate::files::{folder, read_pairs};
+use cairn_restore::{Loss, Rivalry};
 use std::path::{Path, PathBuf};
 
-/// Returns a warning for each snapshot that may have more than the timeline of `reader`.
-///
-/// # Errors
-/// If one has a higher revision or is of another cluster, and the operator has chosen neither a point nor a timeline.
-pub fn compare_with_snapshots(reader: &BackupReader) -> Result<Vec<String>> {
-    let Some(end) = reader.objects.newest() else { return Ok(Vec::new()) };
+/// Returns a loss for each snapshot that may have more than the timeline of `reader`.
+pub(super) fn compare_with_snapshots(reader: &BackupReader) -> Vec<Loss> {
+    let Some(end) = reader.objects.newest() else { return Vec::new() };
     let address = &reader.storage.address;
     let dir = Path::new(address.strip_prefix("file://").unwrap_or(address));
-    let mut warnings = Vec::new();
-    for Snapshot { file, saved_ms, cluster_id } in candidates(dir) {
-        let name = file.display();
-        let revision = match read_pairs(&file, None, |_| false) {
-            Ok((revision, _)) => revision,
-            Err(error) => {
-                warnings.push(format!("Warning: a snapshot in the same directory was not compared: {error}"));
-                continue;
-            }
-        };
-        let is_foreign = cluster_id.is_some_and(|id| id != reader.line.cluster_id);
-        if (is_foreign || revision > end.revision) && !reader.is_chosen {
-            let rival = if is_foreign {
-                "is of another cluster".to_owned()
-            } else {
-                format!("has revision {revision}")
-            };
-            return Err(BackupError::usage(format!(
-                "the continuous backup ends at revision {}, but a snapshot beside it {rival}.\n\
-                 To restore the snapshot, name its file: {name}\n\
-                 To restore the continuous backup, add --line {} to `cairnctl restore` or `cairn init`.",
-                end.revision, reader.line
-            )));
+    let rivalry = |snapshot: &Snapshot| {
+        // The operator who names a timeline has chosen between the clusters.
+        if snapshot.cluster_id.is_some_and(|id| id != reader.line.cluster_id) && !reader.is_chosen {
+            return Some(Rivalry::OtherCluster);
         }
-        // A revocation or a change of users raises no revision.
-        if revision > end.revision || saved_ms > end.time_ms {
-            warnings.push(format!(
-                "Warning: the snapshot {name}\n\
-                 may be newer than this timeline. Its writes, users and revocations are left out."
-            ));
+        match read_pairs(&snapshot.file, None, |_| false) {
+            Ok((revision, _)) if revision > end.revision => Some(Rivalry::HigherRevision(revision)),
+            // A revocation or a change of users raises no revision.
+            _ => (snapshot.saved_ms > end.time_ms).then_some(Rivalry::SavedLater),
         }
-    }
-    Ok(warnings)
+    };
+    let loss = |snapshot: Snapshot| {
+        Some(Loss::OtherSnapshot { rivalry: rivalry(&snapshot)?, file: snapshot.file.display().to_string() })
+    };
+    candidates(dir).into_iter().filter_map(loss).collect()
 }
 
 struct Snapshot {

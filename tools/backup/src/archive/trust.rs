@@ -6,7 +6,7 @@
 //! Holds     1. a restore brings back no dropped CA and no revoked key that the readable objects of its timeline know
 //!              of;
 //!           2. it reads back from the end of the timeline, and no further than the newest intact base.
-//! Never     changes a user or a setting of the point.
+//! Never     changes a user or a setting of the point. `plan` decides about the newest users.
 
 use super::{
     name::ObjectId,
@@ -14,6 +14,7 @@ use super::{
     reader::{BackupReader, ReadError},
 };
 use crate::error::{BackupError, Result};
+use bytes::Bytes;
 use cairn_core::registry::{Registry, Revocation};
 use cairn_insight::AccessRules;
 use futures_util::StreamExt as _;
@@ -27,13 +28,18 @@ pub(super) struct RestoredTrust {
     /// The registry differs from that of the point.
     pub is_newer: bool,
     pub authority: Option<SavedAuthority>,
-    /// The target has later objects that were not read, and they may have a revocation.
+    /// The last users and roles of the timeline, if it was read beyond the point.
+    pub newest_users: Option<Bytes>,
+    /// The target has later objects that were not read.
+    pub has_unread_objects: bool,
+    /// They may have revoked a certificate.
     pub is_in_doubt: bool,
 }
 
 impl RestoredTrust {
     pub(super) async fn read(reader: &BackupReader, point: &RestorePoint) -> Result<RestoredTrust> {
         let mut newest_registry = None;
+        let mut newest_users = None;
         let mut newest_authority = None;
         let mut is_in_doubt = reader.has_later_line || !reaches_end(reader);
         let mut objects = pin!(reader.read_each(later_objects(reader, point)));
@@ -49,6 +55,7 @@ impl RestoredTrust {
             let updates = content.batches.iter().flat_map(|batch| batch.steps.iter().chain(&batch.state));
             if let Some(access) = updates.filter_map(|update| update.access.as_ref()).next_back() {
                 newest_registry.get_or_insert(decode(access)?);
+                newest_users.get_or_insert_with(|| access.users.clone());
                 newest_authority = newest_authority.or_else(|| SavedAuthority::of(access));
             }
             // Only one of two writers may save the CA's key.
@@ -66,6 +73,8 @@ impl RestoredTrust {
         Ok(RestoredTrust {
             is_newer: registry != of_point,
             authority: newest_authority.or_else(|| point.authority.clone()),
+            newest_users,
+            has_unread_objects: is_in_doubt,
             is_in_doubt: registry.authority.is_some() && is_in_doubt,
             registry,
         })

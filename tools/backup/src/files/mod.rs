@@ -19,6 +19,7 @@ use crate::{
     layout::name::LineId,
     storage::is_url,
 };
+use cairn_restore::{Loss, Rivalry};
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -70,18 +71,23 @@ impl BackupSource {
         }
     }
 
-    /// Returns what an operator must hear about the choice of that file.
-    pub fn notes(&self) -> Vec<String> {
+    /// Returns the snapshots that a restore of a folder would pass over. Naming a file is the operator's own choice.
+    pub fn losses(&self) -> Vec<Loss> {
         let BackupSource::Folder { newest, held } = self else { return Vec::new() };
-        let mut notes = vec![format!("The newest snapshot is {}.", newest.display())];
-        notes.extend(
-            held.iter().map(|held| format!("Warning: it lacks much of what {} has.", held.display())),
-        );
+        let rival = |file: &Path, rivalry| Loss::OtherSnapshot { file: file.display().to_string(), rivalry };
         let dir = newest.parent().unwrap_or(newest);
+        let mut losses = Vec::from_iter(held.iter().map(|held| rival(held, Rivalry::Held)));
         for other in folder::list_others(dir) {
-            let file = dir.join(other.name);
-            notes.push(format!("Warning: {} was not compared, and may be newer.", file.display()));
+            losses.push(rival(&dir.join(other.name), Rivalry::NotCompared));
         }
+        losses
+    }
+
+    /// Returns what a command that only reads the newest snapshot of a folder says about that choice.
+    pub fn notes(&self) -> Vec<String> {
+        let BackupSource::Folder { newest, .. } = self else { return Vec::new() };
+        let mut notes = vec![format!("The newest snapshot is {}.", newest.display())];
+        notes.extend(self.losses().iter().map(|loss| format!("Warning: {loss}")));
         notes
     }
 }

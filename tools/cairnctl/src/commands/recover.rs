@@ -6,7 +6,9 @@
 
 use super::{
     CommandAction, CommandSpec, Invocation, recover_in_place,
-    restore::{NEW_MEMBER, TOKEN, json, new_member},
+    restore::{
+        ACCEPT_LOSS, DRY_RUN, NEW_MEMBER, TOKEN, json, member_dirs, new_member, request, run_and_print,
+    },
 };
 use crate::{
     failure::{Failure, Outcome},
@@ -14,10 +16,10 @@ use crate::{
     print,
     report::JSON,
 };
-use cairn_engine_tool::{cli, tasks};
+use cairn_engine_tool::tasks::{RestoreRequest, SourceAddress};
 use std::{
     io::{self, BufRead as _, IsTerminal as _, Read as _},
-    path::{Path, PathBuf},
+    path::Path,
 };
 
 const RESET_ROOT_PASSWORD: FlagSpec =
@@ -33,7 +35,7 @@ pub(super) const COMMAND: CommandSpec = CommandSpec {
     name: "recover",
     arguments: "<data dir>... [--data-dir {output dir} [options] | --in-place]",
     about: "Recovers from quorum loss: creates a new cluster from the most recent survivor",
-    flags: &joined::<14>(
+    flags: &joined::<16>(
         &[
             text("data-dir", "", "Output data directory (default: only compare the survivors)"),
             FlagSpec::new(
@@ -47,11 +49,9 @@ pub(super) const COMMAND: CommandSpec = CommandSpec {
             FORCE,
             YES,
             RESET_ROOT_PASSWORD,
-            text(
-                TOKEN.name,
-                "",
-                "Initial cluster token; the new IDs derive from it and the Raft log position",
-            ),
+            TOKEN,
+            ACCEPT_LOSS,
+            DRY_RUN,
         ],
         NEW_MEMBER,
     ),
@@ -64,7 +64,9 @@ fn recover(Invocation { values, arguments, .. }: &Invocation) -> Outcome {
     };
     if values.switch("in-place") {
         let others = NEW_MEMBER.iter().chain([&TOKEN, &RESET_ROOT_PASSWORD]).map(|flag| flag.name);
-        if let Some(other) = others.chain(["data-dir", "from-wal-dir"]).find(|name| values.is_set(name)) {
+        if let Some(other) =
+            others.chain(["data-dir", "from-wal-dir", DRY_RUN.name]).find(|name| values.is_set(name))
+        {
             return Err(Failure::arguments(format!("--in-place cannot be combined with --{other}")));
         }
         if arguments.len() > 1 {
@@ -77,30 +79,27 @@ fn recover(Invocation { values, arguments, .. }: &Invocation) -> Outcome {
     if let Some(flag) = [FORCE, YES].iter().find(|flag| values.is_set(flag.name)) {
         return Err(Failure::arguments(format!("--{} needs --in-place", flag.name)));
     }
-    let logs = values.list("from-wal-dir");
-    if !logs.is_empty() && logs.len() != arguments.len() {
-        return Err(Failure::arguments("--from-wal-dir needs one directory for each data directory"));
-    }
-    let new = if values.is_set("data-dir") { Some(new_member(values, first)?) } else { None };
+    let dirs = member_dirs(values, arguments)?;
+    let has_target = values.is_set("data-dir");
     let member_flag =
         NEW_MEMBER.iter().chain([&TOKEN, &RESET_ROOT_PASSWORD]).find(|flag| values.is_set(flag.name));
-    if new.is_none()
-        && let Some(flag) = member_flag
-    {
+    if !has_target && let Some(flag) = member_flag {
         return Err(Failure::arguments(format!(
             "--{} describes a new member: give its --data-dir",
             flag.name
         )));
     }
-    let member = |(n, dir): (usize, &String)| cli::MemberArgs {
-        dir: dir.into(),
-        wal_dir: logs.get(n).map(PathBuf::from),
-    };
-    let survivors: Vec<_> = arguments.iter().enumerate().map(member).collect();
+    let mut member = new_member(values, first)?;
+    if !has_target {
+        // A comparison may need room for a rebuilt store.
+        member.dir = std::env::temp_dir();
+    }
     let json = json(values)?;
-    let resets_password = new.is_some() && values.switch(RESET_ROOT_PASSWORD.name);
-    let password = if resets_password { Some(new_password()?) } else { None };
-    Ok(tasks::recover_cluster(&survivors, new.as_ref(), password.as_deref(), json)?)
+    let is_dry_run = !has_target || values.switch(DRY_RUN.name);
+    let resets_password = !is_dry_run && values.switch(RESET_ROOT_PASSWORD.name);
+    let root_password = if resets_password { Some(new_password()?) } else { None };
+    let source = SourceAddress::Survivors { dirs, root_password };
+    run_and_print(RestoreRequest { source, is_dry_run, ..request(values, member)? }, json)
 }
 
 /// Asks twice at a terminal. Otherwise reads one line.

@@ -9,6 +9,7 @@
 //!           2. it succeeds only after the member leads the new cluster.
 //! Never     removes the old store.
 
+use super::restore::accepted_losses;
 use crate::{
     failure::{Failure, FailureCode, Outcome},
     flags::FlagValues,
@@ -16,10 +17,14 @@ use crate::{
     print,
     report::EventReporter,
 };
-use cairn_engine_tool::{cli, tasks::recover_with_report};
+use cairn_engine_tool::{
+    cli,
+    tasks::{self, RestoreRequest, SourceAddress},
+};
 use cairn_host::process::{
     RecoveryDir, RecoveryReply, RecoveryRequest, SKIPPED_REVISIONS, StoreState, SurveyedMember,
 };
+use cairn_restore::LossName;
 use std::{
     cmp::Reverse,
     fs,
@@ -60,11 +65,13 @@ pub(super) fn run(data_dir: &Path, values: &FlagValues) -> Outcome {
     let dir = RecoveryDir::of(data_dir);
     let _lock = dir.lock()?;
     let force = values.switch("force");
+    let mut accepted = accepted_losses(values)?;
 
     let members = ask(&dir, false)?.members;
     show(&report, &members)?;
     judge(&members, force).map_err(refused)?;
     confirm(&report, values, &members)?;
+    accepted.push(LossName::MissingVoters);
 
     // The operator may have thought for a long time.
     let members = ask(&dir, false)?.members;
@@ -72,7 +79,7 @@ pub(super) fn run(data_dir: &Path, values: &FlagValues) -> Outcome {
     if !ask(&dir, true)?.is_paused {
         return Err(refused(Refusal::HasLeader(members[0].name.clone())));
     }
-    let cluster_id = build(&dir, data_dir, &members[0])?;
+    let cluster_id = build(&dir, data_dir, &members[0], accepted)?;
     let (old_id, _) = end_of(&members[0]).expect("a member replies only while its store is open");
     dir.record_succession(old_id, &cluster_id)?;
     let old_store = dir.install()?;
@@ -197,7 +204,12 @@ fn confirm(report: &EventReporter, values: &FlagValues, members: &[SurveyedMembe
 }
 
 /// Builds the store of the new cluster beside the old one, and returns that cluster's id.
-fn build(dir: &RecoveryDir, data_dir: &Path, own: &SurveyedMember) -> Outcome<String> {
+fn build(
+    dir: &RecoveryDir,
+    data_dir: &Path,
+    own: &SurveyedMember,
+    accepted: Vec<LossName>,
+) -> Outcome<String> {
     let stage = dir.stage();
     if stage.exists() {
         fs::remove_dir_all(&stage)?;
@@ -208,15 +220,17 @@ fn build(dir: &RecoveryDir, data_dir: &Path, own: &SurveyedMember) -> Outcome<St
         wal_dir: None,
         name: Some(own.name.clone()),
         initial_cluster: None,
-        initial_cluster_token: Some(format!("cairn-{:016x}", fastrand::u64(..))),
+        initial_cluster_token: None,
         initial_advertise_peer_urls: Some(own.peer_urls.join(",")),
         bump_revision: NonZeroU64::new(SKIPPED_REVISIONS),
         mark_compacted: true,
         skip_hash_check: false,
     };
-    let survivor = cli::MemberArgs { dir: data_dir.to_owned(), wal_dir: None };
-    let built = recover_with_report(&[survivor], &new)?;
-    Ok(built["new_cluster"]["cluster_id"].as_str().expect("the report names the new cluster").to_owned())
+    let dirs = vec![cli::MemberArgs { dir: data_dir.to_owned(), wal_dir: None }];
+    let source = SourceAddress::Survivors { dirs, root_password: None };
+    let report = tasks::restore(RestoreRequest { source, accepted, ..RestoreRequest::of_backup(new) })?;
+    tasks::take_over_result();
+    Ok(report.cluster.expect("a recovery makes a new cluster").cluster_id)
 }
 
 /// Ends the member's pause, and returns its revision once it leads the new cluster.

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The commands that make a data directory: `snapshot restore` and `migrate from-data-dir`.
 //!
-//! Owns      their flags, which are those of `etcdutl snapshot restore`.
+//! Owns      their flags, which are those of `etcdutl snapshot restore`, and the flags that all restores share.
 //! Never     touches a file: the tasks of `engine` do.
 
 use super::{CommandAction, CommandSpec, Invocation};
@@ -13,8 +13,12 @@ use crate::{
     program::stands_in,
     report::{EventReporter, JSON},
 };
-use cairn_engine_tool::{cli, tasks};
+use cairn_engine_tool::{
+    cli,
+    tasks::{self, BumpRule, RestoreRequest, SourceAddress},
+};
 use cairn_etcd::{Release, bbolt::Database};
+use cairn_restore::LossName;
 use std::{fs::File, num::NonZeroU64, path::PathBuf};
 
 pub(super) const NEW_MEMBER: &[FlagSpec] = &[
@@ -30,11 +34,19 @@ pub(super) const NEW_MEMBER: &[FlagSpec] = &[
 ];
 pub(super) const DATA_DIR: FlagSpec =
     text("data-dir", "", "Path to the output data directory (default NAME.etcd)");
-pub(super) const TOKEN: FlagSpec = text(
-    "initial-cluster-token",
-    "etcd-cluster",
-    "Initial cluster token, from which the new IDs are derived",
-);
+pub(super) const TOKEN: FlagSpec =
+    text("initial-cluster-token", "", "A token that no restore has had; required for several members");
+pub(super) const ACCEPT_LOSS: FlagSpec = FlagSpec::new(
+    "accept-loss",
+    FlagKind::List,
+    "",
+    "Accept these losses, by the names that a refusal has printed",
+)
+.own();
+pub(super) const DRY_RUN: FlagSpec =
+    switch("dry-run", "Print the plan with its losses, and write nothing").own();
+/// The default of `etcdutl`.
+const ETCD_TOKEN: &str = "etcd-cluster";
 const SKIP_HASH_CHECK: FlagSpec = switch(
     "skip-hash-check",
     "Ignore snapshot integrity hash value (required if copied from data directory)",
@@ -50,7 +62,7 @@ pub(super) const SNAPSHOT: CommandSpec = CommandSpec {
     name: "restore",
     arguments: "<filename> --data-dir {output dir} [options]",
     about: "Restores an etcd snapshot or a Cairn backup to a Cairn data directory",
-    flags: &joined::<11>(&[DATA_DIR, SKIP_HASH_CHECK, JSON.own(), TOKEN, MAP_SIZE], NEW_MEMBER),
+    flags: &joined::<12>(&[DATA_DIR, SKIP_HASH_CHECK, JSON.own(), TOKEN, MAP_SIZE, ACCEPT_LOSS], NEW_MEMBER),
     run: CommandAction::Leaf(|call| Box::pin(async move { snapshot(&call) })),
 };
 
@@ -58,7 +70,7 @@ pub(super) const FROM_DATA_DIR: CommandSpec = CommandSpec {
     name: "from-data-dir",
     arguments: "<etcd's data dir>... --data-dir {output dir} [options]",
     about: "Creates a Cairn data directory from a stopped etcd's most up-to-date member",
-    flags: &joined::<11>(
+    flags: &joined::<13>(
         &[
             DATA_DIR,
             FlagSpec::new(
@@ -74,6 +86,8 @@ pub(super) const FROM_DATA_DIR: CommandSpec = CommandSpec {
             ),
             JSON,
             TOKEN,
+            ACCEPT_LOSS,
+            DRY_RUN,
         ],
         NEW_MEMBER,
     ),
@@ -107,7 +121,42 @@ pub(super) fn member_args(values: &FlagValues, from: &str) -> Outcome<cli::Resto
     })
 }
 
-/// The tasks print for themselves, and know no YAML.
+pub(super) fn accepted_losses(values: &FlagValues) -> Outcome<Vec<LossName>> {
+    let names: Result<_, String> = values.list(ACCEPT_LOSS.name).iter().map(|name| name.parse()).collect();
+    names.map_err(Failure::arguments)
+}
+
+/// Returns the request for the newest point of the backup `member.file`, with the flags that all restores share.
+pub(super) fn request(values: &FlagValues, member: cli::RestoreArgs) -> Outcome<RestoreRequest> {
+    Ok(RestoreRequest {
+        bump: if values.is_set("bump-revision") { BumpRule::AsGiven } else { BumpRule::IfBehind },
+        accepted: accepted_losses(values)?,
+        ..RestoreRequest::of_backup(member)
+    })
+}
+
+/// Pairs each data directory with its entry of `--from-wal-dir`.
+pub(super) fn member_dirs(values: &FlagValues, dirs: &[String]) -> Outcome<Vec<cli::MemberArgs>> {
+    // A single path may contain a comma.
+    let logs = match dirs.len() {
+        1 => Vec::from_iter(values.explicit("from-wal-dir")),
+        _ => values.list("from-wal-dir"),
+    };
+    if !logs.is_empty() && logs.len() != dirs.len() {
+        return Err(Failure::arguments("--from-wal-dir needs one directory for each data directory"));
+    }
+    let member = |(n, dir): (usize, &String)| cli::MemberArgs {
+        dir: dir.into(),
+        wal_dir: logs.get(n).map(PathBuf::from),
+    };
+    Ok(dirs.iter().enumerate().map(member).collect())
+}
+
+pub(super) fn run_and_print(request: RestoreRequest, json: bool) -> Outcome {
+    Ok(tasks::print_report(tasks::restore(request)?, json)?)
+}
+
+/// A report knows no YAML.
 pub(super) fn json(values: &FlagValues) -> Outcome<bool> {
     match format_name(values) {
         "yaml" => Err(Failure::new(FailureCode::BadFeature, "yaml not supported as output format")),
@@ -129,7 +178,7 @@ fn snapshot(Invocation { values, arguments, .. }: &Invocation) -> Outcome {
     }
     // etcdutl accepts every format here, and scripts set one for all their commands.
     let json = json(values).unwrap_or_default();
-    Ok(tasks::restore_data_dir(&new, json)?)
+    run_and_print(request(values, new)?, json)
 }
 
 /// Restores with the errors and the log output of `etcdutl` (UT-3).
@@ -158,11 +207,14 @@ fn as_etcdutl(new: cli::RestoreArgs) -> Outcome {
         image::check_sum(&new.file)?;
     }
     let skip_hash_check = is_database || new.skip_hash_check;
-    let report = tasks::restore_with_report(&cli::RestoreArgs { skip_hash_check, ..new })?;
-    let cluster = &report["new_cluster"];
-    for member in cluster["members"].as_array().into_iter().flatten() {
-        let ids = [("cluster-id", &cluster["cluster_id"]), ("added-peer-id", &member["member_id"])];
-        log::line("info", "added member", &ids.map(|(name, id)| (name, id.as_str().unwrap_or_default())));
+    let initial_cluster_token = new.initial_cluster_token.clone().or(Some(ETCD_TOKEN.to_owned()));
+    let member = cli::RestoreArgs { skip_hash_check, initial_cluster_token, ..new };
+    let request = RestoreRequest { has_etcd_ids: true, ..RestoreRequest::of_backup(member) };
+    let report = tasks::restore(request).map_err(tasks::TaskError::without_advice)?;
+    let cluster = report.cluster.expect("a restore with a token makes a new cluster");
+    for member in &cluster.members {
+        let ids = [("cluster-id", cluster.cluster_id.as_str()), ("added-peer-id", &member.member_id)];
+        log::line("info", "added member", &ids);
     }
     log::line("info", "restored snapshot", &paths);
     Ok(())
@@ -172,23 +224,16 @@ fn from_data_dir(Invocation { values, arguments, .. }: &Invocation) -> Outcome {
     let Some(first) = arguments.first() else {
         return Err(Failure::arguments("migrate from-data-dir needs the data directories of etcd's members"));
     };
-    // A single path may contain a comma.
-    let logs = match arguments.len() {
-        1 => Vec::from_iter(values.explicit("from-wal-dir")),
-        _ => values.list("from-wal-dir"),
-    };
-    if !logs.is_empty() && logs.len() != arguments.len() {
-        return Err(Failure::arguments("--from-wal-dir needs one directory for each data directory"));
-    }
+    let dirs = member_dirs(values, arguments)?;
     let parse = |text: String| {
         text.parse::<Release>()
             .map_err(|error| Failure::arguments(format!("--etcd-version is {text}: {error}")))
     };
     let release = values.explicit("etcd-version").map(parse).transpose()?;
-    let member = |(n, dir): (usize, &String)| cli::MemberArgs {
-        dir: dir.into(),
-        wal_dir: logs.get(n).map(PathBuf::from),
+    let request = RestoreRequest {
+        source: SourceAddress::Etcd { dirs, release },
+        is_dry_run: values.switch(DRY_RUN.name),
+        ..request(values, new_member(values, first)?)?
     };
-    let members: Vec<_> = arguments.iter().enumerate().map(member).collect();
-    Ok(tasks::convert_etcd_dirs(&members, release, &new_member(values, first)?, json(values)?)?)
+    run_and_print(request, json(values)?)
 }

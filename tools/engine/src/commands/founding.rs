@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The one restore: `found` makes a member of a new cluster from a store. The commands differ in how they load that.
+//! The last step of every restore: `found` makes a member of a new cluster from a store.
 //!
 //! Owns      the ids of the new cluster, its first state, and the verification of the result.
 //! Holds     1. members made from the same store with the same flags begin with the same state at the same index;
-//!           2. a directory gets its name only after its files have been read again.
+//!           2. no default gives two restores the same ids;
+//!           3. a directory gets its name only after its files have been read again.
 
 use std::path::Path;
 
@@ -34,32 +35,27 @@ const BUMPED_REVISION_MAX: u64 = 4_500_000_000_000_000_000;
 
 // The defaults of etcd.
 const NAME: &str = "default";
-const CLUSTER_TOKEN: &str = "etcd-cluster";
 const PEER_URL: &str = "http://localhost:2380";
 
 /// The new cluster, and the member that was made.
 #[derive(Serialize)]
-pub(crate) struct NewCluster {
-    pub(super) cluster_id: String,
+pub struct NewCluster {
+    pub cluster_id: String,
     name: String,
     member_id: String,
     revision: i64,
     pub(super) compact_revision: i64,
-    members: Vec<NewMember>,
+    pub members: Vec<NewMember>,
 }
 
 #[derive(Serialize)]
-struct NewMember {
+pub struct NewMember {
     name: String,
-    member_id: String,
+    pub member_id: String,
     peer_urls: Vec<String>,
 }
 
 impl NewCluster {
-    pub(crate) fn to_json(&self) -> serde_json::Value {
-        serde_json::to_value(self).expect("its keys are texts")
-    }
-
     pub(super) fn facts(&self, facts: &mut FactList) {
         facts.add("new cluster", format!("{}, at revision {}", self.cluster_id, self.revision));
         for member in &self.members {
@@ -95,10 +91,6 @@ impl ClusterPlan {
     }
 
     pub(crate) fn from_args(args: &cli::RestoreArgs) -> Outcome<ClusterPlan> {
-        ClusterPlan::with_default_token(args, CLUSTER_TOKEN)
-    }
-
-    pub(super) fn with_default_token(args: &cli::RestoreArgs, token: &str) -> Outcome<ClusterPlan> {
         check_bump(args, 0)?;
         let name = args.name.as_deref().unwrap_or(NAME);
         let own = args.initial_advertise_peer_urls.as_deref();
@@ -111,8 +103,16 @@ impl ClusterPlan {
             }
         };
         check_own(&named, name, own)?;
-        let token = args.initial_cluster_token.as_deref().unwrap_or(token);
+        let new_token = format!("cairn-{:016x}", target::random()?);
+        let token = args.initial_cluster_token.as_deref().unwrap_or(&new_token);
         let founders = Founders::new(&named, token).map_err(|e| Failure::Usage(e.to_string()))?;
+        // The members are made one by one, so only the operator can give them one random token.
+        if args.initial_cluster_token.is_none() && named.len() > 1 {
+            return Err(Failure::Usage(format!(
+                "a member from an earlier restore could join this cluster with other data: give all members one \
+                 token that no restore has had, such as --initial-cluster-token={new_token}"
+            )));
+        }
         let mut plan = ClusterPlan { name: name.to_owned(), founders };
         if let Some(by) = args.bump_revision {
             plan.bind_to_state(&format!("bump={by}"));

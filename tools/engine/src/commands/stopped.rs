@@ -17,7 +17,7 @@ use cairn_etcd::EtcdDatabase;
 use cairn_mvcc::{HashDone, OpError, SCHEMA, is_mostly_key};
 
 use super::follow::log_behind;
-use super::from_etcd::refused;
+use super::restore::snapshot::refused;
 use crate::member_paths::MemberPaths;
 use crate::outcome::{Failure, Outcome};
 use crate::{cli, target};

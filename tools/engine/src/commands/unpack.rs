@@ -15,7 +15,7 @@ use cairn_engine::wal::{LogBase, Wal};
 use cairn_etcd::EtcdDatabase;
 use cairn_mvcc::SCHEMA;
 
-use super::from_etcd::refused;
+use super::restore::snapshot::refused;
 use crate::member_paths::{MemberPaths, format_of};
 use crate::outcome::Outcome;
 use crate::{cli, target};

@@ -11,6 +11,7 @@ use crate::world::{World, engine, json, masked, state_of};
 
 /// The member and cluster ids that etcd itself gives for the default flags.
 const DEFAULT: (&str, &str) = ("8e9e05c52164694d", "cdf818194e3a8c32");
+const ETCD_TOKEN: [&str; 2] = ["--initial-cluster-token", "etcd-cluster"];
 const THREE: &str = "m1=http://h1:2380,m2=http://h2:2380,m3=http://h3:2380";
 
 /// Makes the sample one of three members, and takes a backup of it.
@@ -124,7 +125,11 @@ fn each_member_of_a_new_cluster_is_made_of_the_same_backup() {
     }
     assert!(clusters[0] == clusters[1] && clusters[1] == clusters[2], "{clusters:?}");
     assert_eq!(clusters[0]["revision"], 1049);
-    let text = engine(dir, &["restore", "b", "shown", "--name", "m2", "--initial-cluster", THREE]).with(0);
+    let text = engine(
+        dir,
+        &[&["restore", "b", "shown", "--name", "m2", "--initial-cluster", THREE], &ETCD_TOKEN[..]].concat(),
+    )
+    .with(0);
     expect_file!["../data/restore-cluster.txt"].assert_eq(&masked(&text, &["backup ", "checkpoint "]));
 }
 
@@ -132,13 +137,14 @@ fn each_member_of_a_new_cluster_is_made_of_the_same_backup() {
 fn without_flags_one_of_several_becomes_one_alone_and_one_alone_stays_who_it_was() {
     let temp = of_a_cluster();
     let dir = temp.path();
-    for (to, flags) in [("plain", &[][..]), ("flags", &["--name", "default"])] {
+    let mut cluster_ids = vec![DEFAULT.1.to_owned()];
+    for (to, flags) in [("plain", &[][..]), ("again", &[]), ("flags", &ETCD_TOKEN)] {
         let restored = &json(&engine(dir, &[&["restore", "--json", "b", to], flags].concat()).with(0))[0];
         let new = &restored["new_cluster"];
-        assert_eq!(
-            (new["member_id"].as_str(), new["cluster_id"].as_str()),
-            (Some(DEFAULT.0), Some(DEFAULT.1))
-        );
+        assert_eq!(new["member_id"] == DEFAULT.0, to == "flags", "only a token gives the same member id");
+        let cluster_id = new["cluster_id"].as_str().expect("an id").to_owned();
+        assert!(!cluster_ids.contains(&cluster_id), "no two clusters share an id");
+        cluster_ids.push(cluster_id);
         assert_eq!(new["members"][0]["peer_urls"][0], "http://localhost:2380");
         assert_eq!(new["members"].as_array().map(Vec::len), Some(1));
     }
@@ -177,6 +183,7 @@ fn flags_that_do_not_fit_each_other_make_nothing() {
             &["--initial-cluster", "default=http://h"],
             "URL address does not have the form \"host:port\": http://h",
         ),
+        (&["--name", "m1", "--initial-cluster", THREE], "such as --initial-cluster-token=cairn-"),
         (&["--initial-cluster", "default=http://h:1,b=http://h:1"], "has duplicate url http://h:1"),
     ] {
         let ran = engine(dir, &[&["restore", "b", "to"], flags].concat());

@@ -36,6 +36,14 @@ pub(crate) fn file_of(address: &str) -> Outcome<Option<PathBuf>> {
     Ok(source.file().map(Path::to_owned))
 }
 
+pub(crate) fn read_options(values: &FlagValues, goal: Option<Moment>) -> Outcome<ReadOptions> {
+    let decoder = ObjectDecoder::new(values.explicit("identity-file"))?;
+    let line = values.explicit("line").map(|line| line.parse()).transpose();
+    let line =
+        line.map_err(|_| Failure::arguments("--line takes an id as `cairnctl backup list` shows it"))?;
+    Ok(ReadOptions { decoder, line, goal, ..ReadOptions::default() })
+}
+
 /// Lists a continuous backup. The timelines of the client's cluster come first, and "ago" counts from its clock.
 pub(crate) async fn open_reader(
     address: &str,
@@ -43,11 +51,7 @@ pub(crate) async fn open_reader(
     goal: Option<Moment>,
     client: Option<&Client>,
 ) -> Outcome<BackupReader> {
-    let decoder = ObjectDecoder::new(values.explicit("identity-file"))?;
-    let line = values.explicit("line").map(|line| line.parse()).transpose();
-    let line =
-        line.map_err(|_| Failure::arguments("--line takes an id as `cairnctl backup list` shows it"))?;
-    let mut options = ReadOptions { decoder, line, goal, ..ReadOptions::default() };
+    let mut options = read_options(values, goal)?;
     if let Some(client) = client {
         options.cluster = Some(cluster_history(client).await?);
         if matches!(goal, Some(Moment::Ago(_))) {

@@ -1,19 +1,18 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `cairnctl recover`: compares the members that outlived their quorum, and makes a new cluster from the newest.
+//! The data directories of stopped members as the source of a restore: compares them, and continues from the newest.
 //!
 //! Owns      the ranking of the Raft logs, and the statement of what may be lost.
 //! Holds     1. the newest Raft log is the one that Raft would elect: the highest last term, then the highest index;
 //!           2. it says that nothing is lost only if every quorum contains a member that it has read;
 //!           3. the new cluster has another id, so a lost member that returns cannot join it;
 //!           4. members that begin with different states get different cluster ids, and so refuse each other;
-//!           5. what may be lost is printed before anything is written;
-//!           6. if damage may have taken an acknowledged revocation, only root keeps its roles.
+//!           5. if damage may have taken an acknowledged revocation, only root keeps its roles.
 //! Never     changes the directories that it compares.
 
 use std::collections::BTreeSet;
+use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 
-use cairn_common::text::shell_word;
 use cairn_core::Command;
 use cairn_core::auth::{Auth, ROOT};
 use cairn_core::founders::name_of;
@@ -26,35 +25,25 @@ use cairn_engine::snapshot::{RestoreTo, Snapshot, clone_store};
 use cairn_engine::wal::{LogPart, LogSurvey};
 use cairn_mvcc::{InspectedStore, SCHEMA, SmallTree};
 use cairn_proto::membershippb::Member;
+use cairn_restore::{Accepted, BUMP_STEP, Loss, Plan, SourceEnd};
 use serde::Serialize;
 use tempfile::TempDir;
 
-use super::backup::{CopyReporter, read_newest};
-use super::founding::{ClusterPlan, NewCluster, REQUEST, found};
-use super::root_password::{PasswordReset, is_root_administrator};
-use super::start_flags::start_flags;
-use super::suspension::{SuspendedUser, Suspension};
-use super::{join, vfs};
+use super::Source;
+use super::report::{RestoreReport, to_json};
 use crate::cli;
+use crate::commands::backup::{CopyReporter, read_newest};
+use crate::commands::founding::{ClusterPlan, NewCluster, REQUEST, found};
+use crate::commands::root_password::{PasswordReset, is_root_administrator};
+use crate::commands::start_flags::start_flags;
+use crate::commands::suspension::{SuspendedUser, Suspension};
+use crate::commands::{join, vfs};
 use crate::copy::StoppedMemberLock;
 use crate::member_paths::MemberPaths;
-use crate::outcome::{Failure, Outcome, Soundness};
-use crate::output::{Column, FactList, Output, StreamingTable, left, right};
+use crate::outcome::{Failure, Outcome};
+use crate::output::FactList;
 use crate::target::{self, NewDataDir};
 use cairn_cli::progress::{Progress, ProgressUnit};
-
-/// More revisions than a cluster uses between a loss and its recovery.
-const BUMP_FLAGS: &str = "--bump-revision 1000000000 --mark-compacted";
-
-const COLUMNS: &[Column] = &[
-    left("DIRECTORY"),
-    left("NAME"),
-    left("MEMBER"),
-    right("TERM"),
-    right("INDEX"),
-    right("REVISION"),
-    left("STATE"),
-];
 
 /// A member as its files show it, with its whole WAL applied.
 #[derive(Serialize)]
@@ -91,7 +80,7 @@ struct DamagedDir {
 }
 
 #[derive(Serialize)]
-struct RecoveryReport {
+pub(super) struct Survivors {
     /// The newest comes first.
     survivors: Vec<Survivor>,
     damaged: Vec<DamagedDir>,
@@ -108,7 +97,9 @@ struct RecoveryReport {
     missing_voters: BTreeSet<String>,
     /// Whether the missing voters are a quorum, or the cluster was replaced.
     may_have_lost_writes: bool,
-    /// A directory records that `cairn init --replace` has made a successor, whose writes none of them has.
+    #[serde(skip)]
+    lacks_quorum: bool,
+    /// A directory records that `cairn init --from` has made a successor, whose writes none of them has.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     was_replaced: bool,
     /// Damage is among the reasons, and may have taken a revocation.
@@ -117,27 +108,21 @@ struct RecoveryReport {
     /// The users that lose their roles for that reason.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     suspended: Vec<SuspendedUser>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    new_cluster: Option<NewCluster>,
-    /// The flags of `cairn` for the new member.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    start_flags: Vec<String>,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    root_password_reset: bool,
+    #[serde(skip)]
+    root_password: Option<String>,
+    /// No member starts between the comparison and the copy.
+    #[serde(skip)]
+    _locks: Vec<StoppedMemberLock>,
 }
 
-pub(crate) fn run(
+/// A store that must be rebuilt from several damaged ones goes into `scratch`.
+pub(super) fn inspect(
     dirs: &[cli::MemberArgs],
-    new: Option<&cli::RestoreArgs>,
-    root_password: Option<&str>,
-    output: &mut Output,
-) -> Outcome {
-    if let Some(args) = new {
-        target::refuse_member(&args.dir)?;
-    }
+    root_password: Option<String>,
+    scratch: &Path,
+) -> Outcome<Survivors> {
     let mut survivors = Vec::new();
     let mut damaged = Vec::new();
-    // The locks last to the end, so no member starts between the comparison and the copy.
     let mut locks = Vec::new();
     let mut members = Vec::new();
     for member in dirs {
@@ -154,43 +139,87 @@ pub(crate) fn run(
     if members.iter().all(|member| !member.store_or_quarantined().exists()) {
         return Err(Failure::Unable("no directory has a store: bring one back, or restore a backup".into()));
     }
-    let mut report = RecoveryReport::from_survivors(survivors, damaged.clone());
+    let mut report = Survivors::from_survivors(survivors, damaged.clone());
     let may_gain = match &report {
         Ok(report) => report.may_have_lost_writes && !damaged.is_empty(),
         Err(failure) => matches!(failure, Failure::Damage(_)),
     };
     if may_gain {
-        let beside =
-            |args: &cli::RestoreArgs| Some(args.dir.ancestors().find(|dir| dir.is_dir())?.to_path_buf());
-        let scratch = new.map_or_else(std::env::temp_dir, |args| beside(args).unwrap_or_else(|| ".".into()));
-        report = match (RecoveryReport::from_joined(dirs, &members, damaged, &scratch), report) {
+        report = match (Survivors::from_joined(dirs, &members, damaged, scratch), report) {
             (Err(Failure::Damage(_)), Ok(unjoined)) => Ok(unjoined),
             (joined, _) => joined,
         };
     }
-    let mut report = report?;
-    report.was_replaced = members.iter().any(|member| member.store.join(REPLACED_FILE).exists());
-    report.may_have_lost_writes |= report.was_replaced;
-    report.print_comparison(new, output)?;
-    if let Some(args) = new {
-        let newest = &report.survivors[0];
+    let was_replaced = members.iter().any(|member| member.store.join(REPLACED_FILE).exists());
+    let mut survivors = Survivors { was_replaced, root_password, _locks: locks, ..report? };
+    survivors.may_have_lost_writes |= was_replaced;
+    Ok(survivors)
+}
+
+impl Source for Survivors {
+    fn plan(&self) -> Plan {
+        let newest = &self.survivors[0];
+        let name = |id: &String| {
+            let member = newest.members.iter().find(|member| format!("{:x}", member.id) == *id);
+            member.map(name_of).filter(|name| !name.is_empty()).unwrap_or(id).to_owned()
+        };
+        let mut losses = Vec::new();
+        if self.lacks_quorum {
+            let voters = self.missing_voters.iter().map(name).collect();
+            losses.push(Loss::MissingVoters { voters, revision: Some(newest.revision) });
+        }
+        if self.was_replaced {
+            losses.push(Loss::Replaced);
+        }
+        if self.may_lack_revocations {
+            losses.push(Loss::DamagedRevocations { is_auth_enabled: newest.auth.enabled() });
+        }
+        if self.history_lost {
+            losses.push(Loss::History);
+        }
+        let end = SourceEnd {
+            cluster_id: u64::from_str_radix(&newest.cluster_id, 16).unwrap_or_default(),
+            term: newest.term,
+            index: newest.index,
+            revision: newest.revision,
+        };
+        let highest_revision =
+            self.survivors.iter().map(|survivor| survivor.revision).max().unwrap_or_default();
+        Plan { facts: self.facts().0, end, highest_revision, losses }
+    }
+
+    fn fields(&self) -> serde_json::Value {
+        to_json(self)
+    }
+
+    fn needed_bump(&self) -> Option<NonZeroU64> {
+        // A successor has skipped one step itself.
+        let steps = if self.was_replaced { 2 } else { u64::from(self.may_have_lost_writes) };
+        NonZeroU64::new(steps * BUMP_STEP.get())
+    }
+
+    fn execute(self: Box<Self>, _accepted: &Accepted, args: &cli::RestoreArgs) -> Outcome<RestoreReport> {
+        let newest = &self.survivors[0];
         let position = |survivor: &Survivor| (survivor.term, survivor.index);
         assert!(
-            report.survivors.iter().all(|other| position(other) <= position(newest)),
+            self.survivors.iter().all(|other| position(other) <= position(newest)),
             "the new cluster begins with the log that Raft would elect"
         );
-        let has_administrator = root_password.is_some() || is_root_administrator(&newest.auth);
-        if !report.suspended.is_empty() && newest.auth.enabled() && !has_administrator {
+        let has_administrator = self.root_password.is_some() || is_root_administrator(&newest.auth);
+        if !self.suspended.is_empty() && newest.auth.enabled() && !has_administrator {
             return Err(Failure::Unable(
                 "root has no role since a salvage, so nobody could grant roles again: add --reset-root-password".into(),
             ));
         }
+        let mut report = RestoreReport::new(self.facts(), &self);
         report.start_flags = start_flags(args, &newest.members)?;
-        report.new_cluster = Some(newest.refound(args, root_password, &report)?);
-        report.root_password_reset = root_password.is_some();
+        report.cluster = Some(newest.refound(args, &self)?);
+        if self.root_password.is_some() {
+            report.facts.add("root", "has the new password");
+            report.add_field("root_password_reset", &true);
+        }
+        Ok(report)
     }
-    report.print_result(new, output)?;
-    Ok(Soundness::Sound)
 }
 
 impl Survivor {
@@ -256,20 +285,19 @@ impl Survivor {
     }
 
     /// Makes a member of a new cluster. The copy checks every page.
-    fn refound(
-        &self,
-        args: &cli::RestoreArgs,
-        root_password: Option<&str>,
-        report: &RecoveryReport,
-    ) -> Outcome<NewCluster> {
+    fn refound(&self, args: &cli::RestoreArgs, report: &Survivors) -> Outcome<NewCluster> {
         let history_lost = report.history_lost;
         let suspends = !report.suspended.is_empty();
         let how = if history_lost { "rebuilt" } else { "recovered" };
         let access = if suspends { "-suspended" } else { "" };
         let state_id = format!("{how}{access}-{}-{}-{}", self.cluster_id, self.term, self.index);
-        let reset =
-            root_password.map(|password| PasswordReset::new(&self.auth, &state_id, password)).transpose()?;
-        let founding = founding(args, state_id, reset.as_ref())?;
+        let reset = report
+            .root_password
+            .as_deref()
+            .map(|password| PasswordReset::new(&self.auth, &state_id, password))
+            .transpose()?;
+        let mut founding = ClusterPlan::from_args(args)?;
+        founding.bind_to_state(&format!("{state_id} {}", reset.as_ref().map_or("", PasswordReset::hash)));
         let target = NewDataDir::begin(&args.dir)?.with_log_in(args.wal_dir.as_deref())?;
         let mut part = self.log.clone();
         let snapshot = Snapshot::of_store(Store::open_file(&vfs(), self.store_file.clone(), SCHEMA)?)?;
@@ -307,52 +335,20 @@ fn suspension_of(auth: &Auth) -> Suspension<'_> {
     Suspension { auth, spared: Some(ROOT.as_bytes()) }
 }
 
-/// Derives the ids of the new cluster from everything that decides its first state, and from the operator's token.
-fn founding(
-    args: &cli::RestoreArgs,
-    state_id: String,
-    reset: Option<&PasswordReset>,
-) -> Outcome<ClusterPlan> {
-    let parts = [
-        Some(state_id),
-        args.bump_revision.map(|by| format!("bump={by}")),
-        reset.map(|reset| format!("root={}", reset.hash())),
-        args.initial_cluster_token.as_ref().map(|token| format!("token={token}")),
-    ];
-    ClusterPlan::from_args(&cli::RestoreArgs {
-        file: args.file.clone(),
-        dir: args.dir.clone(),
-        wal_dir: args.wal_dir.clone(),
-        name: args.name.clone(),
-        initial_cluster: args.initial_cluster.clone(),
-        initial_cluster_token: Some(parts.into_iter().flatten().collect::<Vec<_>>().join(" ")),
-        initial_advertise_peer_urls: args.initial_advertise_peer_urls.clone(),
-        ..*args
-    })
-}
-
-fn warn_of_lost_access_rules(auth: &Auth) {
-    if !auth.enabled() {
-        return eprintln!("warning: authentication is off here, and a damaged entry may have turned it on");
-    }
-    eprintln!("warning: a damaged entry may have revoked access, so only root keeps its roles");
-    eprintln!("warning: repeat any recent change of root's password or certificates");
-}
-
 fn every_directory_is_damaged(what: &str) -> Failure {
     Failure::Damage(format!(
         "every directory is damaged: {what}; restore a backup, or keep what can be read with engine surgery salvage"
     ))
 }
 
-impl RecoveryReport {
+impl Survivors {
     /// Compares the members after each has got from the others what its damage has taken.
     fn from_joined(
         dirs: &[cli::MemberArgs],
         members: &[MemberPaths],
         mut repaired: Vec<DamagedDir>,
         scratch: &Path,
-    ) -> Outcome<RecoveryReport> {
+    ) -> Outcome<Survivors> {
         let joined = join::join(members, scratch).map_err(|failure| match failure {
             Failure::Damage(missing) => every_directory_is_damaged(&missing),
             other => other,
@@ -371,16 +367,11 @@ impl RecoveryReport {
         let is_whole =
             |dir: &str| survivors.iter().any(|whole| whole.dir == dir && whole.lost_to_index.is_none());
         repaired.retain(|before| is_whole(&before.dir));
-        let report = RecoveryReport::from_survivors(survivors, damaged)?;
-        Ok(RecoveryReport {
-            repaired,
-            history_lost: joined.rebuilt.is_some(),
-            _rebuilt: joined.rebuilt,
-            ..report
-        })
+        let report = Survivors::from_survivors(survivors, damaged)?;
+        Ok(Survivors { repaired, history_lost: joined.rebuilt.is_some(), _rebuilt: joined.rebuilt, ..report })
     }
 
-    fn from_survivors(mut survivors: Vec<Survivor>, damaged: Vec<DamagedDir>) -> Outcome<RecoveryReport> {
+    fn from_survivors(mut survivors: Vec<Survivor>, damaged: Vec<DamagedDir>) -> Outcome<Survivors> {
         survivors.sort_by_key(|survivor| std::cmp::Reverse((survivor.term, survivor.index)));
         let Some(newest) = survivors.first() else {
             let all: Vec<&str> = damaged.iter().map(|damaged| damaged.damage.as_str()).collect();
@@ -420,7 +411,7 @@ impl RecoveryReport {
             !damaged.is_empty() || survivors.iter().any(|survivor| survivor.lost_to_index.is_some());
         let may_lack_revocations = may_have_lost_writes && is_damage_a_reason;
         let suspended = if may_lack_revocations { suspension_of(&newest.auth).list() } else { Vec::new() };
-        Ok(RecoveryReport {
+        Ok(Survivors {
             survivors,
             may_lack_revocations,
             suspended,
@@ -430,44 +421,23 @@ impl RecoveryReport {
             _rebuilt: None,
             missing_voters,
             may_have_lost_writes,
+            lacks_quorum: may_have_lost_writes,
             was_replaced: false,
-            new_cluster: None,
-            start_flags: Vec::new(),
-            root_password_reset: false,
+            root_password: None,
+            _locks: Vec::new(),
         })
     }
 
-    /// Prints the survivors and what may be lost. With JSON, only warns on standard error.
-    fn print_comparison(&self, new: Option<&cli::RestoreArgs>, output: &mut Output) -> Outcome<()> {
-        let newest = &self.survivors[0];
-        let lacks_bump = self.may_have_lost_writes && new.is_none_or(|args| args.bump_revision.is_none());
-        if self.may_lack_revocations {
-            warn_of_lost_access_rules(&newest.auth);
-        }
-        if output.json {
-            if lacks_bump && new.is_some() {
-                eprintln!("warning: writes after revision {} may be lost", newest.revision);
-                eprintln!("warning: make every new member with {BUMP_FLAGS}");
-            }
-            return Ok(());
-        }
-        let mut table = StreamingTable::new(COLUMNS);
-        for Survivor { dir, name, member_id, term, index, revision, .. } in &self.survivors {
-            let state = if (*term, *index) == (newest.term, newest.index) { "newest" } else { "behind" };
-            let cells: [&dyn ToString; 7] = [dir, name, member_id, term, index, revision, &state];
-            table.row(output, cells.iter().map(|cell| cell.to_string()).collect())?;
-        }
-        table.end(output)?;
-        output.line("")?;
-        self.facts(lacks_bump).print(output)?;
-        output.line("")?;
-        output.flush()
-    }
-
-    fn facts(&self, lacks_bump: bool) -> FactList {
+    fn facts(&self) -> FactList {
         let newest = &self.survivors[0];
         let mut facts = FactList::default();
-        facts.add("newest", &newest.dir);
+        for Survivor { dir, name, member_id, term, index, revision, .. } in &self.survivors {
+            let state = if (*term, *index) == (newest.term, newest.index) { "newest" } else { "behind" };
+            facts.add(
+                state,
+                format!("{dir}: {name} ({member_id}), term {term}, index {index}, revision {revision}"),
+            );
+        }
         for DamagedDir { dir, damage } in &self.damaged {
             facts.add("damaged", format!("{dir}: {damage}"));
         }
@@ -492,64 +462,13 @@ impl RecoveryReport {
             facts.add("may be lost", "nothing: every acknowledged write reached one of these members");
             return facts;
         }
-        let revision = newest.revision;
-        let cause = if self.was_replaced {
-            "another cluster has replaced this one"
-        } else {
-            "the missing voters were a quorum"
-        };
-        facts.add("may be lost", format!("writes after revision {revision}: {cause}"));
-        facts.add("", "so may later changes of leases, users and roles");
+        facts.add("may be lost", format!("writes after revision {}", newest.revision));
         for user in &self.suspended {
             user.add_to(&mut facts);
-        }
-        let is_incomplete =
-            |id: &str| self.survivors.iter().any(|read| read.member_id == id && read.lost_to_index.is_some());
-        let unread = Vec::from_iter(self.missing_voters.iter().filter(|id| !is_incomplete(id)));
-        let missing = newest.members.iter().filter(|member| unread.contains(&&format!("{:x}", member.id)));
-        let names: Vec<&str> = missing.map(name_of).filter(|name| !name.is_empty()).collect();
-        let owners = if names.is_empty() { "a missing voter".to_owned() } else { names.join(" or ") };
-        if unread.len() > self.damaged.len() {
-            facts.add("  advice", format!("if the directory of {owners} is left, name it too"));
         }
         if !self.damaged.is_empty() {
             facts.add("  advice", "a damaged directory may have later writes: see engine surgery salvage");
         }
-        if lacks_bump {
-            facts.add("  advice", "so that no revision is given out twice, make all members with");
-            facts.add("", BUMP_FLAGS);
-        }
         facts
-    }
-
-    fn print_result(&self, new: Option<&cli::RestoreArgs>, output: &mut Output) -> Outcome<()> {
-        if output.json {
-            return output.json(self);
-        }
-        let Some((args, cluster)) = new.zip(self.new_cluster.as_ref()) else {
-            return output.line(
-                "nothing was written: add --data-dir to make a member of a new cluster from the newest",
-            );
-        };
-        let mut facts = FactList::default();
-        cluster.facts(&mut facts);
-        if self.root_password_reset {
-            facts.add(
-                "root",
-                if self.suspended.is_empty() {
-                    "has the new password; all other users and roles are unchanged"
-                } else {
-                    "has the new password"
-                },
-            );
-        }
-        facts.print(output)?;
-        output.line("")?;
-        output.line("Make all new members from the same directories and with the same flags.")?;
-        output.line("Check the client URLs below, and add the old member's other flags, such as TLS:")?;
-        let flags: Vec<String> = self.start_flags.iter().map(|flag| shell_word(flag)).collect();
-        output.line(&format!("  cairn {}", flags.join(" \\\n    ")))?;
-        output.line("")?;
-        output.line(&format!("recovered to {}: start the member on it", args.dir.display()))
     }
 }

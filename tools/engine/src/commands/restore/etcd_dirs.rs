@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `cairnctl migrate from-data-dir`: makes a data directory from those of stopped etcd members.
+//! The data directories of stopped etcd members as the source of a restore.
 //!
 //! Owns      the places of etcd's files, the choice of a member and of its database (DD-7), and the statement of what
 //!           may be missing.
@@ -14,24 +14,26 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::fs::{File, TryLockError};
 use std::io::BufReader;
+use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 
 use cairn_etcd::Release;
 use cairn_etcd::log::{LogError, LogReader, LogTail};
+use cairn_restore::{Accepted, BUMP_STEP, Loss, Plan};
 use cairn_takeover::{TakeoverError, check_database_is_current, list_segments, members_at};
 use serde::Serialize;
 
-use super::founding::ClusterPlan;
-use super::from_etcd::{ConvertedMember, EtcdLog, make, open, refused};
+use super::Source;
+use super::report::{RestoreReport, to_json};
+use super::snapshot::{EtcdLog, make, open, refused};
 use crate::cli;
-use crate::outcome::{Failure, Outcome, Soundness};
-use crate::output::{Column, FactList, Output, StreamingTable, left, right};
+use crate::commands::founding::ClusterPlan;
+use crate::outcome::{Failure, Outcome};
+use crate::output::FactList;
 use cairn_cli::progress::{Progress, ProgressUnit};
 use cairn_common::text::grouped;
 
 const ADVICE: &str = "use the directory of another member, or a snapshot";
-
-const COLUMNS: &[Column] = &[left("MEMBER"), right("TERM"), right("INDEX"), left("STATE"), left("DIRECTORY")];
 
 /// A member of etcd, as its files show it.
 #[derive(Serialize)]
@@ -61,7 +63,7 @@ struct DamagedDir {
 
 /// The given directories, and whether they are enough.
 #[derive(Serialize)]
-struct DirComparison {
+pub(super) struct DirComparison {
     /// The newest comes first.
     directories: Vec<EtcdMember>,
     damaged: Vec<DamagedDir>,
@@ -69,6 +71,10 @@ struct DirComparison {
     missing_voters: BTreeSet<String>,
     /// Whether the missing voters are a quorum.
     may_have_lost_writes: bool,
+    #[serde(skip)]
+    release: Option<Release>,
+    #[serde(skip)]
+    _locks: Vec<File>,
 }
 
 #[derive(Serialize)]
@@ -76,43 +82,47 @@ struct ConversionReport<'a> {
     #[serde(flatten)]
     newest: &'a EtcdMember,
     replayed: u64,
-    denied_indexes: &'a [u64],
+    denied_indexes: Vec<u64>,
     accepted_by_release: u64,
     #[serde(flatten)]
     comparison: &'a DirComparison,
-    #[serde(flatten)]
-    made: &'a ConvertedMember,
 }
 
-pub(crate) fn run(
-    member_dirs: &[cli::MemberArgs],
-    release: Option<Release>,
-    args: &cli::RestoreArgs,
-    output: &mut Output,
-) -> Outcome {
-    let founding = ClusterPlan::from_args(args)?;
-    let _locks =
-        member_dirs.iter().map(|member_dir| lock(&member_dir.dir)).collect::<Outcome<Vec<File>>>()?;
-    let comparison = DirComparison::from_dirs(member_dirs)?;
-    let newest = &comparison.directories[0];
-    let position = format!("{:x}-{}-{}", newest.tail.owner.cluster_id, newest.term, newest.last_index);
-    let log = EtcdLog { entries: &newest.tail.entries, release, position };
-    let made = make(&newest.database_path, &open(&newest.database_path)?, Some(&log), args, founding)?;
-    let report = ConversionReport {
-        newest,
-        replayed: made.replayed.requests,
-        denied_indexes: &made.replayed.denied,
-        accepted_by_release: made.accepted_by_release,
-        comparison: &comparison,
-        made: &made,
-    };
-    if output.json {
-        return output.json(&report).map(|()| Soundness::Sound);
+pub(super) fn inspect(member_dirs: &[cli::MemberArgs], release: Option<Release>) -> Outcome<DirComparison> {
+    let locks = member_dirs.iter().map(|member_dir| lock(&member_dir.dir)).collect::<Outcome<Vec<File>>>()?;
+    Ok(DirComparison { release, _locks: locks, ..DirComparison::from_dirs(member_dirs)? })
+}
+
+impl Source for DirComparison {
+    fn plan(&self) -> Plan {
+        let voters = Vec::from_iter(self.missing_voters.iter().cloned());
+        let loss = self.may_have_lost_writes.then_some(Loss::MissingVoters { voters, revision: None });
+        Plan { facts: self.facts().0, losses: Vec::from_iter(loss), ..Plan::default() }
     }
-    if member_dirs.len() > 1 {
-        comparison.print_table(output)?;
+
+    fn fields(&self) -> serde_json::Value {
+        to_json(self)
     }
-    made.print(report.facts(), &args.dir, output)
+
+    fn needed_bump(&self) -> Option<NonZeroU64> {
+        self.may_have_lost_writes.then_some(BUMP_STEP)
+    }
+
+    fn execute(self: Box<Self>, _accepted: &Accepted, args: &cli::RestoreArgs) -> Outcome<RestoreReport> {
+        let newest = &self.directories[0];
+        let position = format!("{:x}-{}-{}", newest.tail.owner.cluster_id, newest.term, newest.last_index);
+        let log = EtcdLog { entries: &newest.tail.entries, release: self.release, position };
+        let database = open(&newest.database_path)?;
+        let made = make(&newest.database_path, &database, Some(&log), args, ClusterPlan::from_args(args)?)?;
+        let report = ConversionReport {
+            newest,
+            replayed: made.replayed.requests,
+            denied_indexes: made.replayed.denied.clone(),
+            accepted_by_release: made.accepted_by_release,
+            comparison: &self,
+        };
+        Ok(made.into_report(report.facts(), &report))
+    }
 }
 
 impl DirComparison {
@@ -159,20 +169,36 @@ impl DirComparison {
         }
         let missing = newest.voter_sets.iter().flat_map(|voters| voters.difference(&read));
         let missing_voters = missing.map(|id| format!("{id:x}")).collect();
-        Ok(DirComparison { directories: members, damaged, missing_voters, may_have_lost_writes })
+        Ok(DirComparison {
+            directories: members,
+            damaged,
+            missing_voters,
+            may_have_lost_writes,
+            release: None,
+            _locks: Vec::new(),
+        })
     }
 
-    fn print_table(&self, output: &mut Output) -> Outcome<()> {
+    fn facts(&self) -> FactList {
         let newest = &self.directories[0];
-        let mut table = StreamingTable::new(COLUMNS);
+        let mut facts = FactList::default();
         for EtcdMember { dir, etcd_member_id, term, last_index, .. } in &self.directories {
-            let state =
-                if (*term, *last_index) == (newest.term, newest.last_index) { "newest" } else { "behind" };
-            let cells: [&dyn ToString; 5] = [etcd_member_id, term, last_index, &state, dir];
-            table.row(output, cells.iter().map(|cell| cell.to_string()).collect())?;
+            let is_newest = (*term, *last_index) == (newest.term, newest.last_index);
+            let place = format!("{dir}: etcd member {etcd_member_id}, at term {term} and index {last_index}");
+            facts.add(if is_newest { "newest" } else { "behind" }, place);
         }
-        table.end(output)?;
-        output.line("")
+        for DamagedDir { dir, damage } in &self.damaged {
+            facts.add("damaged", format!("{dir}: {damage}"));
+        }
+        for (n, id) in self.missing_voters.iter().enumerate() {
+            facts.add(if n == 0 { "voters not read" } else { "" }, id);
+        }
+        if self.may_have_lost_writes {
+            facts.add("may be missing", format!("writes after index {}", newest.last_index));
+        } else {
+            facts.add("may be missing", "nothing: these directories have every answered write");
+        }
+        facts
     }
 }
 
@@ -271,26 +297,7 @@ fn unreadable(error: TakeoverError) -> Failure {
 impl ConversionReport<'_> {
     fn facts(&self) -> FactList {
         let newest = self.newest;
-        let mut facts = FactList::default();
-        facts.add(
-            "etcd member",
-            format!("{}, at term {} and index {}", newest.etcd_member_id, newest.term, newest.last_index),
-        );
-        for DamagedDir { dir, damage } in &self.comparison.damaged {
-            facts.add("damaged", format!("{dir}: {damage}"));
-        }
-        for (n, id) in self.comparison.missing_voters.iter().enumerate() {
-            facts.add(if n == 0 { "voters not read" } else { "" }, id);
-        }
-        if self.comparison.may_have_lost_writes {
-            facts.add(
-                "may be missing",
-                format!("writes after index {}: those voters are a quorum", newest.last_index),
-            );
-            facts.add("  advice", "name their directories too, with a new --data-dir");
-        } else {
-            facts.add("may be missing", "nothing: these directories have every answered write");
-        }
+        let mut facts = self.comparison.facts();
         facts.add("log", format!("{} requests after the database", grouped(self.replayed)));
         if newest.torn {
             facts.add("  end", "a crash tore the last record before it was synced");

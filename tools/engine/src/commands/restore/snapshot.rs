@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `engine restore` of a snapshot of etcd: a member of a new cluster with etcd's data.
+//! A snapshot in etcd's format as the source of a restore.
 //!
 //! Owns      the conversion of etcd's database and WAL to a data directory.
 //! Holds     1. revisions, leases, users and roles are those of the snapshot, and so is the hash of all revisions;
@@ -7,7 +7,7 @@
 //! Never     changes the snapshot.
 
 use std::fs::File;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use cairn_backup::files::SnapshotFile;
 use cairn_backup::load;
@@ -15,13 +15,16 @@ use cairn_engine::Db;
 use cairn_etcd::{
     EtcdDatabase, LoadError, LoadSummary, LogReplayer, Release, ReplayError, ReplaySummary, log::EtcdEntry,
 };
-use cairn_mvcc::SCHEMA;
+use cairn_mvcc::{SCHEMA, StoredChange};
+use cairn_restore::{Accepted, Plan, SourceEnd};
 use serde::Serialize;
 
-use super::founding::{ClusterPlan, NewCluster, found_on_loaded};
+use super::Source;
+use super::report::RestoreReport;
 use crate::cli;
-use crate::outcome::{Failure, Outcome, Soundness};
-use crate::output::{FactList, Output};
+use crate::commands::founding::{ClusterPlan, NewCluster, found_on_loaded};
+use crate::outcome::{Failure, Outcome};
+use crate::output::FactList;
 use crate::target::{self, NewDataDir};
 use cairn_cli::progress::{Progress, ProgressUnit};
 use cairn_common::text::{grouped, size};
@@ -30,24 +33,31 @@ use cairn_common::text::{grouped, size};
 const BCRYPT_COST: u32 = 10;
 
 #[derive(Serialize)]
-struct SnapshotReport {
-    snapshot: String,
+pub(super) struct Snapshot {
+    #[serde(rename = "snapshot")]
+    name: String,
     snapshot_bytes: u64,
-    #[serde(flatten)]
-    made: ConvertedMember,
+    #[serde(skip)]
+    file: PathBuf,
+    #[serde(skip)]
+    database: EtcdDatabase<File>,
+    #[serde(skip)]
+    revision: i64,
+    /// The checksum of all keys and values.
+    #[serde(skip)]
+    content_crc: u32,
+    #[serde(skip)]
+    has_etcd_ids: bool,
 }
 
 /// What a new member took from etcd's database and WAL.
-#[derive(Serialize)]
 pub(super) struct ConvertedMember {
     changes: u64,
     leases: u64,
     users: u64,
     roles: u64,
-    #[serde(skip)]
     pub(super) replayed: ReplaySummary,
     /// How many requests of the WAL passed only the checks of the release that wrote it.
-    #[serde(skip)]
     pub(super) accepted_by_release: u64,
     new_cluster: NewCluster,
 }
@@ -61,25 +71,63 @@ pub(super) struct EtcdLog<'a> {
     pub(super) position: String,
 }
 
-pub(crate) fn run(args: &cli::RestoreArgs, output: &mut Output) -> Outcome {
-    let founding = ClusterPlan::from_args(args)?;
-    let file = args.file.as_path();
-    let bytes = std::fs::metadata(file).map_err(|e| Failure::io("measure", file, &e))?.len();
-    // A compressed snapshot is unpacked on the volume of the new directory.
-    let scratch = args.dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));
+/// A compressed snapshot is unpacked in `scratch`.
+pub(super) fn inspect(
+    file: &Path,
+    args: &cli::RestoreArgs,
+    scratch: &Path,
+    has_etcd_ids: bool,
+) -> Outcome<Snapshot> {
+    let snapshot_bytes = std::fs::metadata(file).map_err(|e| Failure::io("measure", file, &e))?.len();
     let snapshot = SnapshotFile::open(file, scratch)?;
     if !args.skip_hash_check {
         snapshot.check()?;
     }
-    let source = EtcdDatabase::open(snapshot.into_file()).map_err(|error| refused(file, error))?;
-    let made = make(file, &source, None, args, founding)?;
-    let restored = SnapshotReport { snapshot: file.display().to_string(), snapshot_bytes: bytes, made };
-    if output.json {
-        return output.json(&restored).map(|()| Soundness::Sound);
+    let database = EtcdDatabase::open(snapshot.into_file()).map_err(|error| refused(file, error))?;
+    let mut crc = crc32fast::Hasher::new();
+    let add_to_crc = |change: StoredChange<'_>| {
+        crc.update(change.kv.key);
+        crc.update(change.kv.value);
+        Ok(())
+    };
+    let revision = database.changes(add_to_crc).map_err(|error| refused(file, error))?;
+    let content_crc = crc.finalize();
+    let name = file.display().to_string();
+    Ok(Snapshot {
+        name,
+        snapshot_bytes,
+        file: file.to_owned(),
+        database,
+        revision,
+        content_crc,
+        has_etcd_ids,
+    })
+}
+
+impl Source for Snapshot {
+    fn plan(&self) -> Plan {
+        let Snapshot { name, snapshot_bytes, revision, .. } = self;
+        Plan {
+            facts: vec![(
+                "snapshot".to_owned(),
+                format!("{name}, {}, at revision {revision}", size(*snapshot_bytes)),
+            )],
+            end: SourceEnd { revision: *revision, ..SourceEnd::default() },
+            highest_revision: *revision,
+            losses: Vec::new(),
+        }
     }
-    let mut facts = FactList::default();
-    facts.add("snapshot", format!("{}, {}, of etcd", restored.snapshot, size(bytes)));
-    restored.made.print(facts, &args.dir, output)
+
+    fn execute(self: Box<Self>, _accepted: &Accepted, args: &cli::RestoreArgs) -> Outcome<RestoreReport> {
+        let mut founding = ClusterPlan::from_args(args)?;
+        if !self.has_etcd_ids {
+            // The Raft term begins again, and a client that knows the cluster's id would take its members for stale.
+            let index = self.database.consistent_index().map_err(|error| refused(&self.file, error))?;
+            founding.bind_to_state(&format!("snapshot-{index}-{}-{:x}", self.revision, self.content_crc));
+        }
+        let made = make(&self.file, &self.database, None, args, founding)?;
+        Ok(made.into_report(FactList(self.plan().facts), &self))
+    }
 }
 
 pub(super) fn open(file: &Path) -> Outcome<EtcdDatabase<File>> {
@@ -143,19 +191,23 @@ impl From<ReplayError> for Failure {
 }
 
 impl ConvertedMember {
-    pub(super) fn print(&self, mut facts: FactList, dir: &Path, output: &mut Output) -> Outcome {
+    /// `facts` and `fields` describe the source.
+    pub(super) fn into_report(self, mut facts: FactList, fields: &impl Serialize) -> RestoreReport {
         facts.add("  changes", grouped(self.changes));
         facts.add("  leases", grouped(self.leases));
         facts.add("  users", format!("{}, and {} roles", grouped(self.users), grouped(self.roles)));
-        self.new_cluster.facts(&mut facts);
-        facts.print(output)?;
-        output.line("")?;
-        output.line(&format!("restored to {}: start the member on it", dir.display()))?;
-        Ok(Soundness::Sound)
+        let mut report = RestoreReport::new(facts, fields);
+        for (name, count) in
+            [("changes", self.changes), ("leases", self.leases), ("users", self.users), ("roles", self.roles)]
+        {
+            report.add_field(name, &count);
+        }
+        report.cluster = Some(self.new_cluster);
+        report
     }
 }
 
-pub(super) fn refused(file: &Path, error: LoadError) -> Failure {
+pub(crate) fn refused(file: &Path, error: LoadError) -> Failure {
     match error {
         LoadError::Store(error @ cairn_mvcc::LoadError::Refused { .. }) => Failure::Unable(format!(
             "{}: {error}: start etcd on these data, write one key, compact at the newest revision, and save a snapshot",

@@ -1,0 +1,163 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The plan of a restore: where its source ends, and what it would lose.
+//!
+//! The library of the tool `engine` inspects a source and executes the plan. `cairn init` gets the plan from `cairnctl`
+//! as JSON, and adds what its machine knows. So the daemon links this crate, but neither S3 nor age.
+//!
+//! Owns      the losses and their names, the choice between two states of the users, and the revision bump.
+//! Holds     only [`Plan::accept`] makes an [`Accepted`], which every step that builds a store requires.
+//! Never     prints, or opens a file.
+
+mod loss;
+mod users;
+
+pub use loss::{Loss, LossName, Rivalry, UserDifference};
+pub use users::{UserChoice, choose_users, users_of};
+
+use serde::{Deserialize, Serialize};
+use std::{
+    fmt,
+    num::NonZeroU64,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+/// More revisions than a cluster uses between a loss and its recovery.
+pub const BUMP_STEP: NonZeroU64 = NonZeroU64::new(1_000_000_000).expect("it is not zero");
+/// The revisions that follow the clock begin on 1 January 2026.
+const CLOCK_EPOCH: Duration = Duration::from_secs(1_767_225_600);
+/// No cluster sustains this rate, and revisions keep the 14 digits that Lua prints exactly for thirty years.
+const CLOCK_REVISIONS_PER_MS: u64 = 100;
+
+/// What a restore would do.
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+pub struct Plan {
+    /// Describes the source for people, as names with values.
+    pub facts: Vec<(String, String)>,
+    pub end: SourceEnd,
+    /// The highest revision that the source knows of. A backup may go on after its restore point.
+    pub highest_revision: i64,
+    pub losses: Vec<Loss>,
+}
+
+/// The last state that the new cluster takes from its source. A number that the source does not record is 0.
+#[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
+pub struct SourceEnd {
+    pub cluster_id: u64,
+    pub term: u64,
+    pub index: u64,
+    pub revision: i64,
+}
+
+/// Proves that the operator has accepted each loss of a plan.
+#[derive(Debug)]
+pub struct Accepted {
+    losses: Vec<Loss>,
+}
+
+/// The losses that the operator has not accepted.
+#[derive(Clone, Debug)]
+pub struct Refusal {
+    facts: Vec<(String, String)>,
+    pub losses: Vec<Loss>,
+    /// The command line that was refused.
+    command: String,
+}
+
+impl Plan {
+    /// `command` is the operator's command line, which a refusal prints with the missing names.
+    ///
+    /// # Errors
+    /// With each loss whose name is not among `names`.
+    pub fn accept(&self, names: &[LossName], command: &str) -> Result<Accepted, Refusal> {
+        let open = Vec::from_iter(self.losses.iter().filter(|loss| !names.contains(&loss.name())).cloned());
+        if open.is_empty() {
+            return Ok(Accepted { losses: self.losses.clone() });
+        }
+        Err(Refusal { facts: self.facts.clone(), losses: open, command: command.to_owned() })
+    }
+}
+
+impl Accepted {
+    pub fn losses(&self) -> &[Loss] {
+        &self.losses
+    }
+
+    /// Returns a paragraph for each loss.
+    pub fn notices(&self) -> Vec<String> {
+        self.losses.iter().map(|loss| format!("Accepted loss `{}`: {loss}", loss.name())).collect()
+    }
+}
+
+/// Returns a line for each fact, with the values aligned.
+pub fn fact_lines(facts: &[(String, String)]) -> String {
+    let width = facts.iter().map(|(name, _)| name.chars().count()).max().unwrap_or_default();
+    facts.iter().map(|(name, value)| format!("{name:<width$}  {value}\n")).collect()
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "this restore has a loss that was not accepted. Nothing was changed.\n")?;
+        if !self.facts.is_empty() {
+            writeln!(f, "{}", fact_lines(&self.facts))?;
+        }
+        let mut names = Vec::new();
+        for loss in &self.losses {
+            writeln!(f, "{}\n", loss.with_remedy())?;
+            if !names.contains(&loss.name().as_str()) {
+                names.push(loss.name().as_str());
+            }
+        }
+        write!(f, "To accept the loss, run:\n  {} --accept-loss {}", self.command, names.join(","))
+    }
+}
+
+impl std::error::Error for Refusal {}
+
+/// Returns how many revisions a cluster skips that continues from `revision`, so that it begins a [`BUMP_STEP`] or more
+/// above `highest`.
+///
+/// A source has no record of its earlier restores. So the first revision also follows the clock, and lies beyond those
+/// that they have used. The members of a cluster need one bump, so this suits only a cluster that begins with one.
+pub fn bump_by_clock(revision: i64, highest: i64, now: SystemTime) -> NonZeroU64 {
+    let elapsed = now.duration_since(UNIX_EPOCH + CLOCK_EPOCH).unwrap_or_default();
+    let by_clock =
+        u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX).saturating_mul(CLOCK_REVISIONS_PER_MS);
+    let least = highest.max(revision).unsigned_abs().saturating_add(BUMP_STEP.get());
+    // Whole steps keep the clock's last digits, so that two restores differ even if the source is ahead of the clock.
+    let first = by_clock.saturating_add(least.saturating_sub(by_clock).next_multiple_of(BUMP_STEP.get()));
+    NonZeroU64::new(first - revision.unsigned_abs()).expect("the first revision is a step above the source's")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_plan_is_accepted_only_with_the_name_of_each_loss() {
+        let plan = Plan { losses: vec![Loss::Replaced, Loss::History], ..Plan::default() };
+        let refusal =
+            plan.accept(&[LossName::History, LossName::OldStore], "restore").expect_err("one is open");
+        assert_eq!(refusal.losses, [Loss::Replaced]);
+        assert!(refusal.to_string().ends_with("\n  restore --accept-loss later-writes"), "{refusal}");
+        assert!(plan.accept(&[LossName::History, LossName::LaterWrites], "restore").is_ok());
+    }
+
+    #[test]
+    fn a_later_restore_of_one_source_begins_above_the_writes_of_an_earlier_one() {
+        let first_at = |revision: i64, second: u64| {
+            let now = UNIX_EPOCH + CLOCK_EPOCH + Duration::from_secs(second);
+            revision.unsigned_abs() + bump_by_clock(revision, 0, now).get()
+        };
+        let year = 365 * 24 * 3600;
+        for revision in [1, 46_413, first_at(1, year).cast_signed() + 500] {
+            let (earlier, later) = (first_at(revision, year + 10), first_at(revision, year + 20));
+            assert!(earlier >= revision.unsigned_abs() + BUMP_STEP.get());
+            assert_eq!(later - earlier, 1_000_000, "from {revision}");
+        }
+    }
+
+    #[test]
+    fn a_wrong_clock_still_gives_a_bump_above_all_known_revisions() {
+        assert_eq!(bump_by_clock(5, 2_000_000_007, UNIX_EPOCH).get() + 5, 4_000_000_000);
+    }
+}
