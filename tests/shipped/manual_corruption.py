@@ -27,8 +27,7 @@ def spoil(directory: Path, value: str) -> None:
 def put_random(shell: Shell, key: str) -> str:
     """Returns a part of the value, which fills pages of its own. An erasure moves it from the WAL to the store."""
     shell.run(f"head -c 100000 /dev/urandom >value; sudo cairnctl put {key} <value")
-    # It fails in the end, for the store that the package had made.
-    assert "Finished erasing" in shell.run("sudo cairnctl defrag --erase --cluster --through=1", status=1)
+    assert "Finished erasing" in shell.run("sudo cairnctl defrag --erase --cluster --through=1")
     return bytes(re.findall(rb"[A-Za-z0-9]{5}", shell.path("value").read_bytes()[40_000:])[0]).decode()
 
 

@@ -208,6 +208,13 @@ fn an_outdated_source_or_token_starts_no_second_cluster_and_revives_no_key() {
 }
 
 #[test]
+fn init_leaves_no_blank_store_and_no_test_password_of_an_open_member() {
+    if runs() {
+        check("securing.py", &[&tools::cairn(), &tools::cairnctl()]);
+    }
+}
+
+#[test]
 fn a_restore_never_guesses_and_its_trust_never_goes_back_in_time() {
     if runs() {
         let dir = tempdir().expect("a directory");

@@ -3,7 +3,7 @@
 //!
 //! Owns      their places, and the check that this step loses nothing.
 //! Holds     1. a member with keys, or one that cannot say, is never replaced;
-//!           2. a store is moved aside, and never removed.
+//!           2. a store is moved aside, and removed only if it has never had a key and has no user.
 //! Never     asks another machine.
 
 use super::{
@@ -13,6 +13,7 @@ use super::{
     error::SetupError,
     flags::{MachineFlags, MemberFlags},
     service::{CONFIG_FILE, MemberService},
+    stores::StoreIdentity,
 };
 use crate::config::{
     DaemonOptions,
@@ -289,7 +290,13 @@ impl Machine {
         fs::rename(data_dir.join("member"), &archive)
             .and_then(|()| File::open(&data_dir)?.sync_all())
             .map_err(SetupError::io(format_args!("make {}", archive.display())))?;
-        eprintln!("Moved the previous store to {}.", archive.display());
+        // The package's member leaves such a store, and each later erasure would have to ask the operator about it.
+        if matches!(StoreIdentity::read_with_wal(&archive), Ok(Some(store)) if store.is_blank()) {
+            fs::remove_dir_all(&archive)
+                .map_err(SetupError::io(format_args!("remove {}", archive.display())))?;
+        } else {
+            eprintln!("Moved the previous store to {}.", archive.display());
+        }
         self.forget_member_id()
     }
 

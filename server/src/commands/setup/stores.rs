@@ -74,6 +74,12 @@ impl StoreIdentity {
         let cluster_id = id.copied().map_or(0, u64::from_be_bytes);
         Ok(StoreIdentity { cluster_id, revision, registry, users: users_of(&stored_auth(auth)?) })
     }
+
+    /// Returns whether the store has never had a key, and has no user, role or CA.
+    pub(super) fn is_blank(&self) -> bool {
+        let has_users = !self.users.users.is_empty() || !self.users.roles.is_empty();
+        self.revision <= EMPTY_REVISION && !has_users && self.registry.authority.is_none()
+    }
 }
 
 /// The revision, and the pairs of two trees.
