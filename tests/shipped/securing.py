@@ -5,7 +5,7 @@ Holds     nothing of that member stays behind that would grant access, or hold u
 """
 
 from machines import Machine
-from support import sh, until
+from support import says, sh, until
 
 
 def stopped_open_member(*lines: str) -> Machine:
@@ -32,4 +32,12 @@ def only_a_store_that_has_never_had_a_key_is_deleted() -> None:
         member.kill()
 
 
+def a_password_from_a_time_without_authentication_grants_nothing() -> None:
+    member = stopped_open_member("user add root:test", "user add app --no-password")
+    says(member.init_line("--keep-data"), "but not their passwords: app and root")
+    assert "authentication failed" in member.at("--user=root:test get k", None)
+    member.kill()
+
+
 only_a_store_that_has_never_had_a_key_is_deleted()
+a_password_from_a_time_without_authentication_grants_nothing()

@@ -220,16 +220,34 @@ impl ClusterClient {
         self.retry("count the keys of the member that is here", Some(service), count).await
     }
 
-    pub(crate) async fn user_names(&self) -> Result<Vec<String>, SetupError> {
-        let list = async || AuthClient::new(self.channel.clone()).user_list(pb::AuthUserListRequest {}).await;
-        Ok(self.retry("list the users", None, list).await?.into_inner().users)
+    /// Gives each user a random password, unless authentication is on. Returns the names of those users.
+    pub(super) async fn drop_unused_passwords(&self) -> Result<Vec<String>, SetupError> {
+        let list = async || {
+            let mut auth = AuthClient::new(self.channel.clone());
+            if auth.auth_status(pb::AuthStatusRequest {}).await?.get_ref().enabled {
+                return Ok(Vec::new());
+            }
+            Ok(auth.user_list(pb::AuthUserListRequest {}).await?.into_inner().users)
+        };
+        let names = self.retry("list the users", None, list).await?;
+        for name in &names {
+            let request = pb::AuthUserChangePasswordRequest {
+                name: name.clone(),
+                password: random_password(),
+                ..Default::default()
+            };
+            let change =
+                async || AuthClient::new(self.channel.clone()).user_change_password(request.clone()).await;
+            self.retry("replace a password", None, change).await?;
+        }
+        Ok(names)
     }
 
     /// Creates the user root, and enables authentication. Nobody learns root's password, but `user passwd` can replace
     /// it. A user without a password could never get one.
     pub(super) async fn enable_auth(&self) -> Result<(), SetupError> {
         let root = || "root".to_owned();
-        let password = format!("{:032x}", u128::from_le_bytes(random_secret()));
+        let password = random_password();
         let enable = async || {
             let mut auth = AuthClient::new(self.channel.clone());
             let user =
@@ -283,6 +301,10 @@ impl ClusterClient {
         let mut maintenance = MaintenanceClient::new(self.channel.clone());
         self.attempt(maintenance.status(pb::StatusRequest {})).await.ok().map(tonic::Response::into_inner)
     }
+}
+
+fn random_password() -> String {
+    format!("{:032x}", u128::from_le_bytes(random_secret()))
 }
 
 pub(crate) fn voter_urls(members: &[pb::Member]) -> Vec<String> {

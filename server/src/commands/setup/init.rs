@@ -252,7 +252,7 @@ impl Founder<'_> {
         }
         let is_founding = !self.has_founded()? || rebuild::is_unfinished(machine);
         if is_founding && self.flags.keep_data {
-            warn_of_old_passwords(&client.user_names().await?);
+            report_dropped_passwords(&client.drop_unused_passwords().await?);
         }
         eprintln!("Turning authentication on.");
         client.enable_auth().await?;
@@ -298,16 +298,16 @@ impl Founder<'_> {
     }
 }
 
-/// A password from a time without authentication, such as that of the tutorial, now grants access to the cluster.
-fn warn_of_old_passwords(users: &[String]) {
+/// A password from a time without authentication, such as that of the tutorial, would now grant access to the cluster.
+fn report_dropped_passwords(users: &[String]) {
     if users.is_empty() {
         return;
     }
     let names = Vec::from_iter(users.iter().take(NAMED_USERS_MAX).map(|user| shell_word(user)));
     let more = if users.len() > NAMED_USERS_MAX { ", among others" } else { "" };
     eprintln!(
-        "Warning: the users from before keep their passwords and roles: {}{more}.\n\
-         Run `cairnctl user passwd NAME` or `cairnctl user delete NAME` for those that were only a test.",
+        "Authentication was off, so these users keep their roles, but not their passwords: {}{more}.\n\
+         Run `cairnctl user passwd NAME` for each that needs one.",
         listed(&Vec::from_iter(names.iter().map(String::as_str)))
     );
 }
