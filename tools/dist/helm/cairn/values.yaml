@@ -175,7 +175,8 @@ restore:
   from: ""
   # For an encrypted backup, the name of a secret whose key.txt holds the age identity.
   identitySecret: ""
-  # Additional flags for `cairnctl restore`, such as --to=2027-01-31T09:00:00Z for a point-in-time restore.
+  # Additional flags for `cairnctl restore`, such as --to=2027-01-31T09:00:00Z for a point-in-time restore, or
+  # --accept-loss=NAME.
   extraArgs: []
   # Additional environment variables for the restore job.
   extraEnv: []
