@@ -30,6 +30,8 @@ const QUIET: Duration = Duration::from_millis(500);
 const COPY_BYTES_PER_S_MIN: u64 = 16 << 20;
 /// The longest time that one copy holds up checkpoints.
 const HOLD_MAX: Duration = Duration::from_secs(60);
+/// A slow copy, such as one by `rsync` or `tar`, holds up no checkpoint, but may still read files for this long.
+const SLOW_COPY_MAX: Duration = Duration::from_hours(1);
 /// The longest wait before a segment loses its name, for a copy that has begun during the release of the WAL.
 const RETIRE_WAIT_MAX: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(1);
@@ -52,6 +54,8 @@ struct DirWatcher {
     open: BTreeSet<PathBuf>,
     listed_at: Instant,
     advanced_at: Instant,
+    /// When a copy may last have begun, whether or not it is still awaited.
+    last_begin: Option<Instant>,
     /// Old names of renamed files, which the copy still expects.
     kept_names: Vec<PathBuf>,
 }
@@ -78,7 +82,8 @@ impl CopyDetector {
 
     /// Returns false only if it is known that no copy is under way. It waits for no other thread.
     pub(crate) fn may_be_copied(&self) -> bool {
-        self.0.as_ref().and_then(Mutex::try_lock).is_none_or(|mut watcher| watcher.is_awaited())
+        let Some(mut watcher) = self.0.as_ref().and_then(Mutex::try_lock) else { return true };
+        watcher.is_awaited() || watcher.last_begin.is_some_and(|begin| begin.elapsed() < SLOW_COPY_MAX)
     }
 
     /// Gives a file a second name in place of a rename, if a copy still expects the first. Returns whether it did.
@@ -111,9 +116,12 @@ impl DirWatcher {
             open: BTreeSet::new(),
             listed_at: Instant::now(),
             advanced_at: Instant::now(),
+            last_begin: None,
             kept_names: Vec::new(),
         };
         watcher.list_files();
+        // That listing was the member's own.
+        watcher.last_begin = None;
         Ok(watcher)
     }
 
@@ -189,6 +197,9 @@ impl DirWatcher {
     }
 
     fn note_listing(&mut self, dir: &Path, now: Instant) {
+        if dir == self.top {
+            self.last_begin = Some(now);
+        }
         if self.unread.is_empty() {
             if dir != self.top {
                 return;
@@ -275,6 +286,16 @@ mod tests {
         assert!(!detector.wait(|| false));
         fs::read(wal.join("1.wal")).expect("ours");
         assert!(detector.wait(|| false));
+    }
+
+    #[test]
+    fn a_copy_that_is_too_slow_to_wait_for_may_still_be_under_way() {
+        let (_dir, [member, wal], detector) = watched_member();
+        list(&wal);
+        assert!(!detector.may_be_copied());
+        list(&member);
+        assert!(detector.wait(|| true));
+        assert!(detector.may_be_copied());
     }
 
     #[test]
