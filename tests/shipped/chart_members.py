@@ -88,14 +88,14 @@ def a_lone_member_waits_after_the_loss_of_its_volume(release: Release, cairn: st
     pods = Pods(release, cairn, cairnctl, 1)
     pods.start(0)
     pods.wait_until_ready()
-    [owner] = release.get("configmaps", "store-cluster")["metadata"]["ownerReferences"]
+    [owner] = release.get("configmaps", "store-cairn-record")["metadata"]["ownerReferences"]
     assert owner["uid"] == release.get("statefulsets")["metadata"]["uid"], "an uninstall deletes the record"
     pods.kill(0)
     sh(f"rm -r {pods.volume(0)}")
     pods.start(0)
-    pods.wait_for_log(0, "kubectl delete configmap store-cluster")
+    pods.wait_for_log(0, "kubectl delete configmap store-cairn-record")
     assert not pods.is_ready(0)
-    release.delete("configmaps", "store-cluster")
+    release.delete("configmaps", "store-cairn-record")
     pods.wait_until_ready()
     pods.kill(0)
 
@@ -164,8 +164,8 @@ def old_volumes_serve_nobody_while_the_survivor_is_down(release: Release, cairn:
     for number in 1, 2:
         pods.wait_for_log(number, "ready to serve")
         sh(f"! {pods.client(number)} --command-timeout=2s put lost 1")
-        says(f"curl -s -m10 http://store-{number}.{pods.domain}:2381/readyz", "kubectl delete configmap store-cluster")
-    release.delete("configmaps", "store-cluster")
+        says(f"curl -s -m10 http://store-{number}.{pods.domain}:2381/readyz", "kubectl delete configmap store-cairn-record")
+    release.delete("configmaps", "store-cairn-record")
     pods.wait_until_ready()
     assert not sh(f"{pods.client(1)} get lost")
     pods.kill(1, 2)

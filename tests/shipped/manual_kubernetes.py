@@ -321,9 +321,9 @@ def an_empty_cluster_has_authentication() -> None:
         says(f"{release.client} auth status", "Status: true")
         release.pause_writes()
         run("kubectl delete pvc/data-store-0 pod/store-0")
-        eventually("store-0 to wait", lambda: "kubectl delete configmap store-cluster" in log_of("store-0"))
+        eventually("store-0 to wait", lambda: "kubectl delete configmap store-cairn-record" in log_of("store-0"))
         assert not release.ready_pods()
-        run("kubectl delete configmap store-cluster")
+        run("kubectl delete configmap store-cairn-record")
     remove("store")
 
 

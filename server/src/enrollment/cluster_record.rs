@@ -3,7 +3,7 @@
 //!
 //! A lost volume does not know that it had data, and an old one does not know that its cluster was given up.
 //!
-//! Owns      the ConfigMap `NAME-cluster`. It exists once a cluster has served, and has a key for the id of each cluster
+//! Owns      the ConfigMap `NAME-cairn-record`. It exists once a cluster has served, and has a key for the id of each cluster
 //!           that a recovery has replaced. Kubernetes deletes it with the StatefulSet.
 //! Holds     1. a write only adds keys, so members that write at the same time lose nothing;
 //!           2. only a record with a cluster's own id stops that cluster. So an outdated record stops none that is current,
@@ -26,7 +26,7 @@ impl ClusterRecord {
     }
 
     pub(crate) fn name(&self) -> String {
-        format!("{}-cluster", self.stateful_set)
+        format!("{}-cairn-record", self.stateful_set)
     }
 
     /// Returns whether a recovery has replaced this member's cluster.

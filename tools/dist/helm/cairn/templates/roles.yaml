@@ -26,7 +26,7 @@ rules:
   # The members record here that they have had a cluster, and which clusters a recovery has replaced.
   - apiGroups: [""]
     resources: [configmaps]
-    resourceNames: [{{ $name }}-cluster]
+    resourceNames: [{{ $name }}-cairn-record]
     verbs: [get, create, patch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
