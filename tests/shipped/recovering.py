@@ -375,11 +375,34 @@ def the_operator_chooses_between_the_users_of_a_snapshot_and_those_of_the_old_st
     member.at("user delete fired")
     member.kill()
     says(member.init_line("--from staff.db"), "user fired was deleted", 1)
+    assert "secret" not in sh(member.init_line("--from http://fired:secret@127.0.0.1:1"), 1)
     member.init("--from staff.db --accept-loss older-users")
     assert member.at("user list").split() == ["root"]
     member.kill()
     member.init("--from staff.db --accept-loss newer-users,old-store")
     assert member.at("user list").split() == ["fired", "root"]
+    member.kill()
+
+
+def one_refusal_lists_the_changes_of_users_in_the_backup_and_in_the_old_store() -> None:
+    member = Machine().init()
+    saving = start(f"{member.env} cairnctl backup staff --continuous --interval=100ms", "staff")
+    member.at("user add fired:secret")
+    until("a base", lambda: is_saved(1, "staff"))
+    point = put(member, "k point")
+    put(member, "k later")
+    member.at("role add saved")
+    last = put(member, "k last")
+    until("the backup", lambda: is_saved(last, "staff"))
+    saving.kill()
+    saving.wait()
+    # The old store is exactly one change ahead of the backup.
+    member.at("user delete fired")
+    member.kill()
+    refusal = sh(member.init_line(f"--from staff --to {point}"), 1)
+    assert "role saved was added" in refusal and "user fired was deleted" in refusal, refusal
+    member.init(f"--from staff --to {point} --accept-loss older-users")
+    assert member.at("user list").split() == ["root"]
     member.kill()
 
 
@@ -407,6 +430,7 @@ a_snapshot_from_before_a_rotation_lists_the_certificates_that_work_as_valid()
 a_second_restore_of_a_snapshot_reuses_no_revision()
 two_restores_of_one_member_are_two_clusters()
 the_operator_chooses_between_the_users_of_a_snapshot_and_those_of_the_old_store()
+one_refusal_lists_the_changes_of_users_in_the_backup_and_in_the_old_store()
 an_abandoned_recovery_leaves_nothing_that_a_later_one_trusts()
 a_recovery_refuses_to_leave_out_what_the_backup_has()
 a_restore_refuses_if_a_gap_may_hide_a_revocation()

@@ -85,6 +85,8 @@ pub(super) enum SetupError {
     BareStore(String),
     #[error("{0} lacks the writes in etcd's WAL: give the whole data directory to --from")]
     BareDatabase(String),
+    #[error("a URL of --from must not have a login: give it with --from-user")]
+    LoginInUrl,
     #[error("--{0} does not fit this kind of source: see `cairn init --help`")]
     UnfitFlag(&'static str),
     #[error("the source was not read, for the reason above. No store here was changed.")]

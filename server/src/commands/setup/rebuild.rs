@@ -194,10 +194,11 @@ impl StoreRebuild<'_> {
         let old_stores = self.old_stores()?;
         eprintln!("Reading the source.");
         let plan = self.plan(member, stage, &old_stores)?;
-        let accepted = self.accept(&plan)?;
+        let names = self.names_for_stage(&plan);
+        let for_stage = accept(&plan, &names)?;
         let mut report = fact_lines(&plan.facts);
         eprintln!("{report}");
-        let (store, revision) = self.execute(&plan, &accepted, member, stage)?;
+        let (store, revision) = self.execute(&plan, &for_stage, &names, member, stage)?;
         if revision == EMPTY_REVISION {
             eprintln!("Warning: the source has never had a key, so the new cluster is empty.");
         }
@@ -208,18 +209,23 @@ impl StoreRebuild<'_> {
         // A copy that is made again keeps its own CA, and so it must keep its own revocations.
         let registry = trust::inherit(stage, &store.registry, &old_stores, &held_ids)?;
         let old_members = self.old_members(&store.registry, &registry);
-        let mut losses = Vec::new();
+        let mut losses = plan.losses.clone();
         let newer_users = old_stores.newest_users(plan.end, &held_ids);
-        if let Some(newer) = newer_users.filter(|newer| newer.revision > store.users.revision)
+        // A choice between the source's users has raised their revision by one, which an old store may have reached too.
+        if let Some(newer) = newer_users.filter(|newer| newer.revision >= store.users.revision)
             && let Some(choice) = choose_users(&store.users, newer, &self.flags.source.accept_loss)
         {
             trust::replace_users(stage, &store.users, &choice.users)?;
+            if matches!(choice.loss, Some(Loss::NewerUsers { .. })) {
+                // These differences begin at the same point as those of the plan, and go further.
+                losses.retain(|loss| loss.name() != LossName::NewerUsers);
+            }
             losses.extend(choice.loss);
         }
         losses.extend(self.running_source(&plan, &store, &staged, &old_members).await);
-        let accepted_later = self.accept(&Plan { losses, ..Plan::default() })?;
+        let accepted = accept(&Plan { losses, ..Plan::default() }, &self.accepted_names())?;
 
-        for notice in accepted.notices().into_iter().chain(accepted_later.notices()) {
+        for notice in accepted.notices() {
             eprintln!("{notice}");
             report += &format!("{notice}\n");
         }
@@ -246,7 +252,7 @@ impl StoreRebuild<'_> {
 
     /// Returns the plan of the source, with what the stores and the backup service of this machine have beyond it.
     fn plan(&self, member: &MemberAddress, stage: &Path, old_stores: &OldStores) -> Result<Plan, SetupError> {
-        let mut plan = source::read_plan(self.builder(member, stage)?)?;
+        let mut plan = source::read_plan(self.builder(&self.accepted_names(), member, stage)?)?;
         let given_up = GivenUp {
             later_writes: self.flags.copy || self.flags.source.to.is_some(),
             current_store: is_unfinished(self.machine) && self.is_unwritten(&self.machine.data_dir()?),
@@ -276,19 +282,30 @@ impl StoreRebuild<'_> {
         names
     }
 
-    fn accept(&self, plan: &Plan) -> Result<Accepted, SetupError> {
-        let words = std::env::args_os().map(|word| shell_word(&word.to_string_lossy()));
-        Ok(plan.accept(&self.accepted_names(), &Vec::from_iter(words).join(" "))?)
+    /// Returns the losses with which the store may be staged. Only that store shows how its users differ from those of an
+    /// old one. So a refusal for users waits until then, and lists all that its name would accept.
+    fn names_for_stage(&self, plan: &Plan) -> Vec<LossName> {
+        let mut names = self.accepted_names();
+        let is_open = |name| !names.contains(&name) && plan.losses.iter().any(|loss| loss.name() == name);
+        if is_open(LossName::NewerUsers) {
+            names.extend(plan.losses.iter().map(Loss::name));
+        }
+        names
     }
 
     /// Returns the command of `cairnctl` that builds the store in `stage`.
-    fn builder(&self, member: &MemberAddress, stage: &Path) -> Result<Command, SetupError> {
+    fn builder(
+        &self,
+        accepted: &[LossName],
+        member: &MemberAddress,
+        stage: &Path,
+    ) -> Result<Command, SetupError> {
         let ca_dir = (!self.flags.copy).then(|| staged_ca_dir(stage));
         let mut command = self.source.builder(&self.flags.source, ca_dir.as_ref());
         command.arg("--data-dir").arg(stage);
         command.arg(format!("--name={}", member.name));
         command.arg(format!("--initial-advertise-peer-urls={}", member.peer_url()));
-        command.args(self.accepted_names().iter().map(|name| format!("--accept-loss={name}")));
+        command.args(accepted.iter().map(|name| format!("--accept-loss={name}")));
         // The builder outlives a killed `init`. It then keeps the lock, so that no other run shares its stage.
         command.stdin(self.lock.try_clone().map_err(SetupError::io("pass the lock to cairnctl"))?);
         command.stderr(io::stderr());
@@ -300,10 +317,11 @@ impl StoreRebuild<'_> {
         &self,
         plan: &Plan,
         _accepted: &Accepted,
+        names: &[LossName],
         member: &MemberAddress,
         stage: &Path,
     ) -> Result<(StoreIdentity, i64), SetupError> {
-        let mut command = self.builder(member, stage)?;
+        let mut command = self.builder(names, member, stage)?;
         let mut bump = 0;
         // The clients of an etcd keep their revisions, unless `cairnctl` finds that writes may be missing.
         if !matches!(self.source, Source::StoppedEtcd(_)) {
@@ -447,6 +465,11 @@ impl StoreRebuild<'_> {
         };
         install().map_err(SetupError::io(format_args!("move the new store into {}", data_dir.display())))
     }
+}
+
+fn accept(plan: &Plan, names: &[LossName]) -> Result<Accepted, SetupError> {
+    let words = std::env::args_os().map(|word| shell_word(&word.to_string_lossy()));
+    Ok(plan.accept(names, &Vec::from_iter(words).join(" "))?)
 }
 
 /// A CA from a backup waits here until it has been compared with that of this machine.

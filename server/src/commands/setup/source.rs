@@ -81,6 +81,10 @@ impl Source {
         let dirs = flags.from.iter().map(|word| data_dir_at(word)).collect::<Option<Vec<_>>>();
         let source = match (&flags.from[..], dirs) {
             ([], _) => return Ok(None),
+            // Commands and errors would print its password.
+            (words, _) if words.iter().any(|word| is_url(word) && word.contains('@')) => {
+                return Err(SetupError::LoginInUrl);
+            }
             (urls, _) if urls.iter().all(is_url) => Source::RunningEtcd(urls.join(",")),
             (_, Some(dirs)) if dirs.iter().any(|dir| is_of_etcd(dir)) => Source::StoppedEtcd(dirs),
             (_, Some(dirs)) => Source::Survivors(dirs),
