@@ -27,7 +27,7 @@ MEMBERS = 3
 SLIPS = ["none", "none", "interrupted", "interrupted", "killed", "repeated"]
 # `init` and `join` begin each of their steps with one of these words.
 PROGRESS = ("Reading", "Using", "Making", "These", "Moved", "Asking", "Comparing", "Adding", "Starting", "Turning")
-LOSSES = re.compile(r"To accept the loss, run:\n.* --accept-loss (\S+)$")
+LOSSES = re.compile(r"To accept the loss.*, run:\n.* --accept-loss (\S+)$", re.MULTILINE)
 PROGRESS_LINES_MAX = 5
 INTERRUPTION_DELAYS_S = [0, 0, 0.002, 0.01, 0.05]
 INTERRUPTION_S_MAX = 0.8
@@ -91,7 +91,7 @@ def run_accepting(host: Host, line: str) -> tuple[int, str]:
     if status == 0 or not names or "running-source" in names[1]:
         return status, said
     note("a loss is accepted")
-    return run_accepting(host, f"{line} --accept-loss {names[1].replace('newer-users', 'older-users')}")
+    return run_accepting(host, f"{line} --accept-loss {names[1]}")
 
 
 class Cluster:

@@ -113,7 +113,11 @@ async fn no_command_restores_a_backup_with_a_loss_that_was_not_accepted() {
             row("mixed", "other-snapshot", "x-xx--x"),
             row("rivalled", "other-snapshot", "xxxx--x"),
             row(format!("users --to={point}"), "newer-users", "xx----x"),
-            row(format!("lines --line={}", line.as_str().expect("an id")), "later-writes", "xx----x"),
+            row(
+                format!("lines --line={}", line.as_str().expect("an id")),
+                "later-writes,revocations",
+                "xx----x",
+            ),
         ],
     );
 }

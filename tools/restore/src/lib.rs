@@ -107,7 +107,14 @@ impl fmt::Display for Refusal {
                 names.push(loss.name().as_str());
             }
         }
-        write!(f, "To accept the loss, run:\n  {} --accept-loss {}", self.command, names.join(","))
+        let command = format!("{} --accept-loss", self.command);
+        let names = names.join(",");
+        let with_newest_users = names.replace(LossName::NewerUsers.as_str(), LossName::OlderUsers.as_str());
+        if with_newest_users == names {
+            return write!(f, "To accept the loss, run:\n  {command} {names}");
+        }
+        writeln!(f, "To accept the loss and keep the newest users, run:\n  {command} {with_newest_users}")?;
+        write!(f, "To go back to the users of the restore point instead, run:\n  {command} {names}")
     }
 }
 
@@ -140,6 +147,14 @@ mod tests {
         assert_eq!(refusal.losses, [Loss::Replaced]);
         assert!(refusal.to_string().ends_with("\n  restore --accept-loss later-writes"), "{refusal}");
         assert!(plan.accept(&[LossName::History, LossName::LaterWrites], "restore").is_ok());
+    }
+
+    #[test]
+    fn a_refusal_for_users_offers_the_newest_first() {
+        let plan = Plan { losses: vec![Loss::NewerUsers { differences: Vec::new() }], ..Plan::default() };
+        let refusal = plan.accept(&[], "restore").expect_err("it is open").to_string();
+        let commands = Vec::from_iter(refusal.lines().filter(|line| line.starts_with("  restore")));
+        assert_eq!(commands, ["  restore --accept-loss older-users", "  restore --accept-loss newer-users"]);
     }
 
     #[test]

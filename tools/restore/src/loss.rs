@@ -180,17 +180,20 @@ impl Loss {
                 "To restore that timeline instead, see `cairnctl backup list` and --line."
             }
             Loss::LaterBackup { target, line, .. } => {
-                return format!("To keep them, restore it instead: --from {target} --line {line}");
+                return format!(
+                    "To keep them, restore it instead, with its --identity-file if it is encrypted: --from {target} --line {line}"
+                );
             }
             Loss::OldStore { .. } | Loss::UnreadStore { .. } => {
-                "To continue from that store instead, give its data directory to --from. It is kept in either case."
+                "To continue from that store instead, give --from a directory that has it under the name `member`. It is \
+                 kept in either case."
             }
             Loss::OtherSnapshot { rivalry: Rivalry::OtherCluster, .. } => {
                 "To choose, name the file of the snapshot, or the timeline with --line."
             }
             Loss::OtherSnapshot { .. } => "To restore that snapshot instead, name its file.",
             Loss::NewerUsers { .. } | Loss::OlderUsers { .. } => {
-                "Accept `newer-users` to keep the users of the restore point, or `older-users` to take the newest."
+                "One of the two states must go. Keep the newest, unless these changes are the mistake."
             }
             Loss::UnreadRevocations => {
                 "To avoid that, restore from the newest timeline, with the identities of all its objects."
@@ -199,7 +202,8 @@ impl Loss {
                 "To avoid that, add the directory of an intact member, or restore a backup."
             }
             Loss::RunningSource { .. } => {
-                "Stop those members. For a separate cluster beside them, add --copy."
+                "Stop those members. For a separate cluster beside them, add --copy, and first move ca.pem and ca.key \
+                 away if this machine has the source's."
             }
         };
         text.to_owned()
@@ -264,7 +268,8 @@ impl fmt::Display for Loss {
             Loss::UnreadRevocations => write!(
                 f,
                 "the backup has later changes that cannot be read, or are in another timeline.\n\
-                 A certificate, CA, role or password that they revoked may work again."
+                 A certificate, CA, role or password that they revoked may work again.\n\
+                 If they turned authentication on, it is off again."
             ),
             Loss::DamagedRevocations { is_auth_enabled: true } => write!(
                 f,
