@@ -404,6 +404,10 @@ def one_refusal_lists_the_changes_of_users_in_the_backup_and_in_the_old_store() 
     member.init(f"--from staff --to {point} --accept-loss older-users")
     assert member.at("user list").split() == ["root"]
     member.kill()
+    # The store of a restore that has undone a deletion is not the newest state.
+    member.init(f"--from staff --to {point} --accept-loss newer-users,old-store")
+    member.kill()
+    says(member.init_line(f"--from staff --to {point} --accept-loss older-users,old-store"), "different users", 1)
 
 
 first = Machine().init()

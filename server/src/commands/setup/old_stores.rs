@@ -11,10 +11,7 @@ use super::{
     stores::{EMPTY_REVISION, StoreIdentity},
 };
 use crate::enrollment::ca_chain;
-use cairn_core::{
-    mirror::UsersStep,
-    registry::{Registry, rotated_out},
-};
+use cairn_core::registry::{Registry, rotated_out};
 use cairn_restore::{Loss, SourceEnd};
 use std::{
     fs,
@@ -101,15 +98,19 @@ impl OldStores {
         stores.into_iter().map(|store| &store.registry).collect()
     }
 
-    /// Returns the users with the most changes, among the stores of the source's cluster or of one of these CAs.
-    pub(super) fn newest_users(&self, end: SourceEnd, ca_ids: &[String]) -> Option<&UsersStep> {
-        let is_related = |store: &&StoreIdentity| {
+    /// Returns the store whose users have the most changes, among those of the source's cluster or of one of these CAs.
+    pub(super) fn with_newest_users(
+        &self,
+        end: SourceEnd,
+        ca_ids: &[String],
+    ) -> Option<(&Path, &StoreIdentity)> {
+        let is_related = |store: &StoreIdentity| {
             let has_ca = store.registry.authority.as_ref().is_some_and(|ca| ca_ids.contains(&ca.id));
             has_ca || (end.cluster_id != 0 && store.cluster_id == end.cluster_id)
         };
         let others = self.0.iter().filter(|store| store.role != StoreRole::Source);
-        let related = others.filter_map(|store| store.identity.as_ref()).filter(is_related);
-        related.map(|store| &store.users).max_by_key(|users| users.revision)
+        let readable = others.filter_map(|store| Some((store.dir.as_path(), store.identity.as_ref()?)));
+        readable.filter(|(_, store)| is_related(store)).max_by_key(|(_, store)| store.users.revision)
     }
 
     /// Returns a loss for each store that may have writes which a source with this `end` lacks.

@@ -103,7 +103,9 @@ impl StoreRebuild<'_> {
             InitFlags { replace: true, .. } => " as a replacement",
             _ => "",
         };
-        format!("{:?}{purpose}\n", (self.source, self.flags.source.of_backup()))
+        let undoes_users = self.flags.source.accept_loss.contains(&LossName::NewerUsers);
+        let users = if undoes_users { " with its own users" } else { "" };
+        format!("{:?}{purpose}{users}\n", (self.source, self.flags.source.of_backup()))
     }
 
     fn stage(&self) -> Result<PathBuf, SetupError> {
@@ -210,17 +212,8 @@ impl StoreRebuild<'_> {
         let registry = trust::inherit(stage, &store.registry, &old_stores, &held_ids)?;
         let old_members = self.old_members(&store.registry, &registry);
         let mut losses = plan.losses.clone();
-        let newer_users = old_stores.newest_users(plan.end, &held_ids);
-        // A choice between the source's users has raised their revision by one, which an old store may have reached too.
-        if let Some(newer) = newer_users.filter(|newer| newer.revision >= store.users.revision)
-            && let Some(choice) = choose_users(&store.users, newer, &self.flags.source.accept_loss)
-        {
-            trust::replace_users(stage, &store.users, &choice.users)?;
-            if matches!(choice.loss, Some(Loss::NewerUsers { .. })) {
-                // These differences begin at the same point as those of the plan, and go further.
-                losses.retain(|loss| loss.name() != LossName::NewerUsers);
-            }
-            losses.extend(choice.loss);
+        if let Some((dir, old)) = old_stores.with_newest_users(plan.end, &held_ids) {
+            losses.extend(self.compare_users(&plan, stage, &store, dir, old)?);
         }
         losses.extend(self.running_source(&plan, &store, &staged, &old_members).await);
         let accepted = accept(&Plan { losses, ..Plan::default() }, &self.accepted_names())?;
@@ -248,6 +241,32 @@ impl StoreRebuild<'_> {
         let expected = serde_json::to_string(&expected).expect("it has only text and numbers");
         self.machine.pki.write(MARK_FILE, &(self.mark() + &expected))?;
         Ok(staged)
+    }
+
+    /// Takes the operator's choice between the users of the staged store and those of the old one in `dir`.
+    fn compare_users(
+        &self,
+        plan: &Plan,
+        stage: &Path,
+        staged: &StoreIdentity,
+        dir: &Path,
+        old: &StoreIdentity,
+    ) -> Result<Option<Loss>, SetupError> {
+        // A choice between the source's users has raised their revision by one, which an old store may have reached too.
+        if old.users.revision < staged.users.revision {
+            return Ok(None);
+        }
+        let Some(choice) = choose_users(&staged.users, &old.users, &self.flags.source.accept_loss) else {
+            return Ok(None);
+        };
+        // Only a store of the source's own cluster is known to have all changes of the backup. A store that an earlier
+        // restore has made may have undone them, and then neither state is the newest.
+        let has_newest_of_backup = plan.losses.iter().any(|loss| loss.name() == LossName::OlderUsers);
+        if has_newest_of_backup && choice.loss.is_some() && old.cluster_id != plan.end.cluster_id {
+            return Err(SetupError::RivalUsers(dir.to_owned()));
+        }
+        trust::replace_users(stage, &staged.users, &choice.users)?;
+        Ok(choice.loss)
     }
 
     /// Returns the plan of the source, with what the stores and the backup service of this machine have beyond it.
