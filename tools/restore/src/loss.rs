@@ -196,7 +196,8 @@ impl Loss {
                 "One of the two states must go. Keep the newest, unless these changes are the mistake."
             }
             Loss::UnreadRevocations => {
-                "To avoid that, restore from the newest timeline, with the identities of all its objects."
+                "To avoid that, restore from the newest timeline, with the identities of all its objects. A \
+                 timeline of an unrelated cluster does not matter."
             }
             Loss::DamagedRevocations { .. } | Loss::History => {
                 "To avoid that, add the directory of an intact member, or restore a backup."

@@ -40,9 +40,8 @@ pub async fn plan_point(
     let trust = RestoredTrust::read(reader, point).await?;
     let of_point = decode_users(&point.access.users)?;
     let newest = decode_users(trust.newest_users.as_ref().unwrap_or(&point.access.users))?;
-    let has_access_rules = trust.registry.authority.is_some() || of_point.enabled || newest.enabled;
-    // A later timeline may have turned authentication on.
-    if reader.has_later_line || (trust.has_unread_objects && has_access_rules) {
+    // Even a cluster without authentication may have turned it on in those objects.
+    if trust.has_unread_objects {
         losses.push(Loss::UnreadRevocations);
     }
     let mut users = None;
