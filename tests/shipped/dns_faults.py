@@ -91,6 +91,8 @@ class Member:
             f"--listen-client-urls=https://{self.address}:2379 --advertise-client-urls=https://{self.host}:2379",
             f"--listen-peer-urls=https://{self.address}:2380 --initial-advertise-peer-urls=https://{self.host}:2380",
             f"--listen-metrics-urls=http://{self.address}:2381",
+            # The clients here use JSON without a password.
+            "--enable-auth=false",
             "--peer-cert-allowed-cn=peer --peer-skip-client-san-verification --max-learners=3",
         ]
         for prefix in "", "peer-":

@@ -96,8 +96,9 @@ async fn revisions(responses: &mut Streaming<pb::WatchResponse>, last: i64) -> V
 async fn no_healthy_voter_is_removed_beside_one_whose_disk_hangs() {
     let trio = Trio::start(Program::cairn_next()).await;
     let mut healthy = trio.servers[(trio.sick + 1) % MEMBERS].client().await;
-    let id =
-        healthy.kv.range(get("k")).await.expect("a read").into_inner().header.expect("a header").member_id;
+    // A read could be forwarded on a busy machine, and its header would then name a peer.
+    let status = healthy.maintenance.status(pb::StatusRequest {}).await.expect("a status");
+    let id = status.into_inner().header.expect("a header").member_id;
     // This succeeds only once all voters have been connected for long enough.
     let learner = pb::MemberAddRequest { peer_urls: vec!["http://127.0.0.1:1".into()], is_learner: true };
     let leader = trio.servers[trio.leader].client().await;
