@@ -407,7 +407,11 @@ def one_refusal_lists_the_changes_of_users_in_the_backup_and_in_the_old_store() 
     # The store of a restore that has undone a deletion is not the newest state.
     member.init(f"--from staff --to {point} --accept-loss newer-users,old-store")
     member.kill()
-    says(member.init_line(f"--from staff --to {point} --accept-loss older-users,old-store"), "different users", 1)
+    for source in "--from staff", f"--from staff --to {point}":
+        says(member.init_line(f"{source} --accept-loss older-users,old-store"), "--accept-loss store-users", 1)
+    member.init(f"--from staff --to {point} --accept-loss older-users,old-store,store-users")
+    assert "saved" in member.at("role list")
+    member.kill()
 
 
 first = Machine().init()

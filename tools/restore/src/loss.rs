@@ -50,6 +50,11 @@ pub enum Loss {
     OlderUsers {
         differences: Vec<UserDifference>,
     },
+    /// A store of another cluster with the same CA has users that the restored one will not have, or lacks some.
+    StoreUsers {
+        dir: String,
+        differences: Vec<UserDifference>,
+    },
     /// A backup has later objects that were not read.
     UnreadRevocations,
     /// Damage may have destroyed acknowledged entries of the WAL.
@@ -100,19 +105,21 @@ pub enum LossName {
     OtherSnapshot,
     NewerUsers,
     OlderUsers,
+    StoreUsers,
     Revocations,
     History,
     RunningSource,
 }
 
 impl LossName {
-    pub const ALL: [LossName; 9] = [
+    pub const ALL: [LossName; 10] = [
         LossName::MissingVoters,
         LossName::LaterWrites,
         LossName::OldStore,
         LossName::OtherSnapshot,
         LossName::NewerUsers,
         LossName::OlderUsers,
+        LossName::StoreUsers,
         LossName::Revocations,
         LossName::History,
         LossName::RunningSource,
@@ -126,6 +133,7 @@ impl LossName {
             LossName::OtherSnapshot => "other-snapshot",
             LossName::NewerUsers => "newer-users",
             LossName::OlderUsers => "older-users",
+            LossName::StoreUsers => "store-users",
             LossName::Revocations => "revocations",
             LossName::History => "history",
             LossName::RunningSource => "running-source",
@@ -159,6 +167,7 @@ impl Loss {
             Loss::OtherSnapshot { .. } => LossName::OtherSnapshot,
             Loss::NewerUsers { .. } => LossName::NewerUsers,
             Loss::OlderUsers { .. } => LossName::OlderUsers,
+            Loss::StoreUsers { .. } => LossName::StoreUsers,
             Loss::UnreadRevocations | Loss::DamagedRevocations { .. } => LossName::Revocations,
             Loss::History => LossName::History,
             Loss::RunningSource { .. } => LossName::RunningSource,
@@ -194,6 +203,9 @@ impl Loss {
             Loss::OtherSnapshot { .. } => "To restore that snapshot instead, name its file.",
             Loss::NewerUsers { .. } | Loss::OlderUsers { .. } => {
                 "One of the two states must go. Keep the newest, unless these changes are the mistake."
+            }
+            Loss::StoreUsers { .. } => {
+                "Restore that cluster's own backup instead, or repeat the changes that you want after the restore."
             }
             Loss::UnreadRevocations => {
                 "To avoid that, restore from the newest timeline, with the identities of all its objects. A \
@@ -264,6 +276,10 @@ impl fmt::Display for Loss {
             }
             Loss::OlderUsers { differences } => {
                 write!(f, "these changes of users, roles and passwords since the restore point are kept:")?;
+                write_differences(f, differences)
+            }
+            Loss::StoreUsers { dir, differences } => {
+                write!(f, "{dir} is of another cluster, and these changes of users in it are left out:")?;
                 write_differences(f, differences)
             }
             Loss::UnreadRevocations => write!(

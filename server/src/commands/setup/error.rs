@@ -87,12 +87,6 @@ pub(super) enum SetupError {
     BareDatabase(String),
     #[error("a URL of --from must not have a login: give it with --from-user")]
     LoginInUrl,
-    #[error(
-        "the end of the backup and {} have different users, and neither state follows from the other. Nothing was \
-         changed.\nTo take the backup's, move that store out of the data directory, and run the same command again.",
-        .0.display()
-    )]
-    RivalUsers(PathBuf),
     #[error("--{0} does not fit this kind of source: see `cairn init --help`")]
     UnfitFlag(&'static str),
     #[error("the source was not read, for the reason above. No store here was changed.")]

@@ -256,17 +256,24 @@ impl StoreRebuild<'_> {
         if old.users.revision < staged.users.revision {
             return Ok(None);
         }
-        let Some(choice) = choose_users(&staged.users, &old.users, &self.flags.source.accept_loss) else {
+        // Only a store of the source's own cluster is known to have all changes of a continuous backup. One that an
+        // earlier restore has made may have undone them, so it never supplies the users.
+        let is_continuous = matches!(self.source, Source::Backup(_)) && plan.end.cluster_id != 0;
+        let is_rival = is_continuous && old.cluster_id != plan.end.cluster_id;
+        let accepted = &self.flags.source.accept_loss[..];
+        let Some(choice) = choose_users(&staged.users, &old.users, if is_rival { &[] } else { accepted })
+        else {
             return Ok(None);
         };
-        // Only a store of the source's own cluster is known to have all changes of the backup. A store that an earlier
-        // restore has made may have undone them, and then neither state is the newest.
-        let has_newest_of_backup = plan.losses.iter().any(|loss| loss.name() == LossName::OlderUsers);
-        if has_newest_of_backup && choice.loss.is_some() && old.cluster_id != plan.end.cluster_id {
-            return Err(SetupError::RivalUsers(dir.to_owned()));
-        }
         trust::replace_users(stage, &staged.users, &choice.users)?;
-        Ok(choice.loss)
+        Ok(match choice.loss {
+            Some(Loss::NewerUsers { differences })
+                if is_rival && !accepted.contains(&LossName::NewerUsers) =>
+            {
+                Some(Loss::StoreUsers { dir: dir.display().to_string(), differences })
+            }
+            loss => loss,
+        })
     }
 
     /// Returns the plan of the source, with what the stores and the backup service of this machine have beyond it.
