@@ -96,7 +96,9 @@ with section("recovery.md#restore-a-backup-with-etcds-flags") as steps:
     restore = steps.take("CLUSTER=")
     for number, root in enumerate(roots, 1):
         root.run("systemctl disable --now cairn; rm -rf .config")
-        own = {"--name m1": f"--identity-file key.txt --line {line} --name m{number}", "m1.etcd": f"m{number}.etcd"}
+        # The restores above have given the target a later timeline.
+        source = f"--identity-file key.txt --line {line} --accept-loss revocations"
+        own = {"--name m1": f"{source} --name m{number}", "m1.etcd": f"m{number}.etcd"}
         own["urls http://10.0.0.1"] = f"urls http://{root.host.address}"
         root.run(restore, {**BUCKET, **last, **own})
     for root in roots:
