@@ -72,8 +72,10 @@ const QUICK: [&str; 4] = ["licence", "fmt", "cargo", "lint"];
 const WAITING_QUEUES: [&[&str]; 2] = [
     &["backups", "drills", "insight", "moving", "tour"],
     &[
+        "auth",
         "callbacks",
         "distant",
+        "findings",
         "narrow_links",
         "partitions",
         "roles",
@@ -81,6 +83,7 @@ const WAITING_QUEUES: [&[&str]; 2] = [
         "shipped",
         "streams",
         "survival",
+        "upgrade",
         "watches",
     ],
 ];
