@@ -215,6 +215,8 @@ mod tests {
         assert_eq!(opened.last_applied(), state.last_applied());
         let cluster = opened.cluster();
         assert_eq!(cluster.cluster_id, Some(founders.cluster_id));
+        assert_ne!(cluster.restore_id, 0);
+        assert_eq!(cluster.history_of(founders.members[0].id), None, "it has not served here yet");
         assert!(cluster.members.iter().eq(&founders.members) && !cluster.members.is_removed(3));
         let alarms = cluster.alarms.list(AlarmType::None as i32);
         assert_eq!(alarms, [pb::AlarmMember { member_id: 2, alarm: AlarmType::Corrupt as i32 }]);

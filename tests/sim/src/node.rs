@@ -90,7 +90,7 @@ pub struct Node {
     pub outbox: Vec<PeerMessage>,
     /// Peers that need a snapshot.
     pub behind: Vec<u64>,
-    /// Events that must never happen: refused messages, and entries that a disk lost.
+    /// Events that must never happen: refused messages, entries that a disk lost, and a stop for reverted disks.
     pub accused: Vec<String>,
     /// The member was removed, and must stop.
     pub removed: bool,
@@ -329,6 +329,9 @@ impl Node {
         let effects = &mut self.effects;
         let refused = effects.misbehaved.drain(..).map(|(from, reason)| format!("from {from:x}: {reason}"));
         self.accused.extend(refused);
+        if let Some((peer, mark)) = effects.diverged.pop_first() {
+            self.accused.push(format!("stops the cluster for entry {} of {peer:x}", mark.index));
+        }
         if let Some(reason) = effects.failed.take() {
             if let ReplicaError::EntriesLost { .. } = reason {
                 self.accused.push(reason.to_string());

@@ -10,6 +10,7 @@ mod causes;
 mod console;
 mod heavy;
 mod protections;
+mod reverted;
 
 use cairn_proto::{etcdserverpb as pb, etcdserverpb::kv_client::KvClient};
 use cairn_tests::{client::Client, server::Server, tools};

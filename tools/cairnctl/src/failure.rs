@@ -142,7 +142,7 @@ impl Failure {
                 errors::NO_SPACE,
                 "delete keys and compact, or raise --quota-backend-bytes; see `cairnctl alarm list`",
             ),
-            (errors::CORRUPT, "`cairnctl alarm list` names the member"),
+            (errors::CORRUPT, "`cairnctl doctor` names the cause"),
             (
                 errors::NO_LEADER,
                 "start a majority of the members; if they are lost, see `cairnctl recover --help`",

@@ -11,6 +11,7 @@ mod clients;
 mod members;
 mod ports;
 mod protections;
+mod reverted;
 mod settings;
 mod storage;
 mod takeover;
@@ -20,6 +21,7 @@ mod tests;
 use crate::ClusterFacts;
 use cairn_common::text::counted;
 pub use certificates::{CERTIFICATE_DAYS_MIN, ENDED_DAYS_MAX};
+pub use reverted::{is_revert_alarm_id, revert_alarm_id};
 use serde::Serialize;
 pub use takeover::takeover_finding;
 
@@ -101,6 +103,10 @@ impl Diagnosis {
             return Diagnosis::new(findings, String::new());
         }
         findings.extend(members::other_cluster(facts));
+        let stops = reverted::stops(facts);
+        // The intact member seems to lag, or to be slow to start. The advice for that would mislead.
+        let is_stopped = !stops.is_empty();
+        findings.extend(stops);
         findings.extend(members::lost_quorum(facts));
         findings.extend(storage::corruption(facts));
         findings.extend(facts.members.iter().filter_map(storage::disk_space));
@@ -126,10 +132,10 @@ impl Diagnosis {
         findings.extend(storage::backups_behind(facts));
         findings.extend(storage::no_backup(facts));
         findings.extend(clients::flood(facts, is_held_up));
-        findings.extend(members::lagging(facts));
+        findings.extend(members::lagging(facts).filter(|_| !is_stopped));
         findings.extend(members::forwarding(facts));
         findings.extend(members::not_dialable(facts));
-        findings.extend(members::starting(facts));
+        findings.extend(members::starting(facts).filter(|_| !is_stopped));
         findings.extend(members::frequent_elections(facts));
         findings.extend(facts.members.iter().filter_map(clients::lagging_watcher));
         findings.extend(facts.members.iter().filter_map(clients::dropped_audit_lines));

@@ -3,7 +3,7 @@
 //!
 //! Holds     the alarm NOSPACE is blamed on a full disk if a member has one, and otherwise on the quota.
 
-use super::{FENCE_MARK, Finding, Severity};
+use super::{FENCE_MARK, Finding, Severity, reverted};
 use crate::{BackupFacts, ClusterFacts, FullPrefix, MemberFacts};
 use cairn_common::{
     syntax::format_size,
@@ -32,7 +32,8 @@ const BACKUP_SILENT: &str = "See whether `cairnctl backup --continuous` runs, an
 // finding: fenced | Critical | A [migration](migrating.md#live-migration-from-a-running-etcd) has fenced this source
 //     cluster, so it rejects writes.
 pub(super) fn corruption(facts: &ClusterFacts) -> impl Iterator<Item = Finding> {
-    facts.alarms.iter().filter(|alarm| alarm.kind == "CORRUPT").map(|alarm| {
+    let alarms = facts.alarms.iter().filter(|alarm| alarm.kind == "CORRUPT");
+    alarms.filter(|alarm| reverted::parse_alarm_id(&alarm.member_id).is_none()).map(|alarm| {
         let is_fence = u64::from_str_radix(&alarm.member_id, 16).is_ok_and(|id| id >> 32 == FENCE_MARK);
         let (id, cause, next_step) = match facts.members.iter().find(|member| member.id == alarm.member_id) {
             Some(member) => (

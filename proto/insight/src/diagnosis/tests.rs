@@ -116,6 +116,59 @@ fn the_fence_of_a_migration_is_no_damage() {
     assert_eq!(["a", "0", "fe9ced0012345678"].map(alarmed), [["corrupt"], ["corrupt"], ["fenced"]]);
 }
 
+/// Returns the findings of the intact member `c`, whose last write was in the second 20.
+fn findings_after_revert(marks: &[(i64, i64)]) -> Vec<Finding> {
+    let time_marks = |marks: &[(i64, i64)]| {
+        Vec::from_iter(marks.iter().map(|&(second, revision)| TimeMark { second, revision, is_exact: true }))
+    };
+    let member = |name: &str| MemberFacts {
+        id: name.into(),
+        name: name.into(),
+        leader_id: "a".into(),
+        time_ms: 1,
+        store: Some(store(10, 10)),
+        disk: Some(DiskFacts { free_bytes: 500, total_bytes: 1000, ..DiskFacts::default() }),
+        ..MemberFacts::default()
+    };
+    let reverted = |name| MemberFacts {
+        revision: 9,
+        revert_alarm_ids: vec![format!("{:x}", revert_alarm_id(0xc))],
+        time_marks: time_marks(marks),
+        ..member(name)
+    };
+    let intact = MemberFacts {
+        revision: 30,
+        time_marks: time_marks(&[(20, 25)]),
+        health: "entries-missing".into(),
+        is_starting: true,
+        ..member("c")
+    };
+    let mut facts =
+        ClusterFacts { members: vec![reverted("a"), reverted("b"), intact], ..ClusterFacts::default() };
+    facts.derive_from_members();
+    Diagnosis::of(&facts).findings
+}
+
+#[test]
+fn a_stop_for_reverted_disks_names_the_intact_member_and_the_later_writes_of_the_others() {
+    for (marks, written) in [
+        (&[(10, 1), (40, 5), (41, 8)][..], "written 4 revisions: 6 to 9"),
+        (&[(10, 1), (40, 9)], "written nothing"),
+        (&[(41, 8)], "written at least 1 revision: 9 to 9"),
+    ] {
+        let findings = findings_after_revert(marks);
+        let [finding] = &findings[..] else { panic!("{findings:?}") };
+        assert!(finding.cause.starts_with("only c is intact"), "{finding:?}");
+        assert!(finding.measurements[2].ends_with(written), "{finding:?}");
+        assert!(finding.next_step.contains("`cairnctl member remove c`"), "{finding:?}");
+    }
+    let member_id = format!("{:x}", revert_alarm_id(0xd));
+    assert_eq!(
+        ids(|facts| facts.alarms.push(Alarm { kind: "CORRUPT".into(), member_id })),
+        ["disks-reverted"]
+    );
+}
+
 #[test]
 fn the_only_client_is_no_flood_and_neither_is_one_that_waits_for_a_slow_disk() {
     assert_eq!(ids(|facts| facts.members[0].load = load(5000.0, 10.0)), [""; 0]);

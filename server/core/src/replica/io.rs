@@ -5,10 +5,11 @@
 
 use super::{
     log::{EntryKind, LogEntry, LogError},
-    message::PeerMessage,
+    message::{CommitMark, PeerMessage},
 };
 use crate::RpcError;
 use bytes::Bytes;
+use std::collections::BTreeMap;
 
 /// A request to the member that goes through the Raft log. `W` is what the host keeps with it.
 pub struct Proposal<W> {
@@ -61,6 +62,8 @@ pub struct Effects<W, R> {
     pub install: bool,
     /// Messages that violate the protocol: the sender of each, and why the replica refused it.
     pub misbehaved: Vec<(u64, &'static str)>,
+    /// Each of these peers has committed an entry that this leader lacks. It is named again after each of its messages.
+    pub diverged: BTreeMap<u64, CommitMark>,
     /// The cluster removed this member. The host stops it after its peers had time to learn of the removal.
     pub removed: bool,
     /// Why the member must stop. The host must not call the replica again.
@@ -94,6 +97,7 @@ impl<W, R> Default for Effects<W, R> {
             snapshots: Vec::new(),
             install: false,
             misbehaved: Vec::new(),
+            diverged: BTreeMap::new(),
             removed: false,
             failed: None,
         }

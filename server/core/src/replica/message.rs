@@ -70,6 +70,24 @@ pub struct PeerMessage {
     pub context: Bytes,
     #[prost(uint64, tag = "15")]
     pub commit_term: u64,
+    /// Raft has no such field, and 0.4.0 skips it.
+    #[prost(message, optional, tag = "32")]
+    pub commit_mark: Option<CommitMark>,
+}
+
+/// The newest entry that a follower knows to be committed.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct CommitMark {
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    #[prost(uint64, tag = "2")]
+    pub term: u64,
+    /// The CRC32C of its data, if it is a request that the follower can still read.
+    #[prost(fixed32, optional, tag = "3")]
+    pub checksum: Option<u32>,
+    /// The host sets this to [`crate::state::ClusterView::history_of`] the follower.
+    #[prost(fixed64, optional, tag = "4")]
+    pub restore_id: Option<u64>,
 }
 
 /// The kinds of messages between members, with Raft's numbers.
@@ -159,6 +177,7 @@ impl PeerMessage {
             reject_hint: message.reject_hint,
             context: message.context,
             commit_term: message.commit_term,
+            commit_mark: None,
         }
     }
 

@@ -8,9 +8,11 @@
 //!           4. a member does not campaign while its own WAL is being written;
 //!           5. other members learn that a change of the membership is committed only after this is recorded here;
 //!           6. Raft's applied index never passes a change of the membership that the host has not reported.
-//! Never     applies entries, reads a clock, uses unseeded random numbers, or waits for a disk.
+//! Never     applies entries, reads a clock, uses unseeded random numbers, or waits for a write. To compare a commit
+//!           mark, it reads one entry on the spot.
 
 mod backlog;
+mod commit_marks;
 pub mod conf;
 mod election;
 mod failover;
@@ -35,6 +37,7 @@ use crate::{EntryId, MemberId, Term, buffers::clear_for_reuse, mutants::planted}
 use backlog::ApplyBacklog;
 use bytes::Bytes;
 use cairn_proto::errors;
+use commit_marks::CommitMarks;
 use conf::ConfChange;
 use election::ElectionBackoff;
 use failover::Failover;
@@ -169,6 +172,7 @@ pub struct Replica<W, R> {
     /// The leader may not know how far our Raft log reaches, for example after a snapshot. This member then reports it
     /// with each heartbeat until the leader sends entries.
     announcing: bool,
+    marks: CommitMarks,
     /// The index of the last acknowledgement of an append, and the term in which it was made.
     acknowledged: Option<EntryId>,
     /// Peers that are being sent a snapshot. Once a peer has it, the number is the ticks that remain for its first
@@ -258,6 +262,7 @@ impl<W, R> Replica<W, R> {
             unreported_changes: VecDeque::new(),
             campaign_at: Some(promise.commit),
             announcing: true,
+            marks: CommitMarks::default(),
             acknowledged: None,
             sending: BTreeMap::new(),
             windows: BTreeMap::new(),
@@ -366,7 +371,9 @@ impl<W, R> Replica<W, R> {
                 break;
             }
         }
+        self.withhold_from_diverged_peers(&mut effects.messages);
         gather(&mut effects.messages);
+        self.add_commit_mark(&mut effects.messages);
         #[cfg(feature = "mutants")]
         self.assert_invariants(effects);
     }
@@ -624,6 +631,7 @@ impl<W, R> Replica<W, R> {
         self.leadership = now;
         effects.leadership = Some(now);
         self.leader_unreachable = false;
+        self.marks = CommitMarks::new(self.node.raft.raft_log.last_index());
         self.health.on_leadership(now.leads);
         self.backoff.elections += u32::from(now.term > before.term);
 

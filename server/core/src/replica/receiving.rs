@@ -42,6 +42,9 @@ impl<W, R> Replica<W, R> {
 
     pub(super) fn on_message(&mut self, now_ms: u64, message: PeerMessage, effects: &mut Effects<W, R>) {
         self.health.on_message();
+        if self.is_from_diverged_peer(&message, effects) {
+            return;
+        }
         let raft = &self.node.raft;
         let known = LocalState {
             id: raft.id,
@@ -74,7 +77,8 @@ impl<W, R> Replica<W, R> {
         }
         // If the leader sent this message before our log got its new start, the message is refused. The leader learns
         // nothing from that, so this member keeps reporting.
-        let fits = self.announcing && raft.raft_log.match_term(message.index, message.log_term);
+        let awaits_fit = self.announcing || !self.marks.is_matched;
+        let fits = awaits_fit && raft.raft_log.match_term(message.index, message.log_term);
         let committed = raft.raft_log.committed;
         let is_accepted = !message.reject;
         let index = message.index;
@@ -100,6 +104,10 @@ impl<W, R> Replica<W, R> {
         }
         if followed && matches!(kind, MessageKind::Append | MessageKind::Heartbeat) {
             self.announced_commit = self.announced_commit.max(commit);
+        }
+        if followed && kind == MessageKind::Append {
+            // raft-rs compares no entry if an append begins below the commit index.
+            self.marks.is_matched = index >= committed && (self.marks.is_matched || fits);
         }
         match kind {
             MessageKind::Append if followed && fits => self.announcing = false,
@@ -209,6 +217,9 @@ impl<W, R> Replica<W, R> {
 
     pub(super) fn note_behind(&mut self, effects: &mut Effects<W, R>) {
         for peer in self.node.raft.store().take_behind() {
+            if self.marks.has_diverged(peer) {
+                continue;
+            }
             if let Entry::Vacant(vacant) = self.sending.entry(peer) {
                 vacant.insert(None);
                 effects.snapshots.push(peer);

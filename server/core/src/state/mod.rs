@@ -240,6 +240,8 @@ impl<A> BatchOutcome<A> {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ClusterView {
     pub cluster_id: Option<ClusterId>,
+    /// Stands for the state from which the cluster was restored. It is 0 if it never was.
+    pub restore_id: u64,
     pub version: Option<Version>,
     /// The target version of a running downgrade.
     pub downgrade: Option<Version>,
@@ -277,11 +279,8 @@ impl ClusterView {
         }
         for (key, value) in scan(SmallTree::Meta)? {
             match &key[..] {
-                CLUSTER_ID => {
-                    let id = <[u8; 8]>::try_from(&value[..]);
-                    let id = id.map_err(|e| FatalError::Stored { what: "cluster id", why: e.to_string() })?;
-                    cluster.cluster_id = Some(ClusterId(u64::from_be_bytes(id)));
-                }
+                CLUSTER_ID => cluster.cluster_id = Some(ClusterId(stored_id("cluster id", &value)?)),
+                RESTORE_ID => cluster.restore_id = stored_id("restore id", &value)?,
                 CLUSTER_VERSION => cluster.version = Some(versions::stored("cluster version", &value)?),
                 MIRROR => cluster.mirror = decode("migration", &value)?,
                 DOWNGRADE => cluster.downgrade = Some(versions::stored("downgrade", &value)?),
@@ -292,6 +291,26 @@ impl ClusterView {
         }
         Ok(cluster)
     }
+
+    /// Returns the restore id, if this voter has served in the history of this state.
+    ///
+    /// A restore under etcd's rules keeps the ids of the cluster and its members, and two restores of one snapshot
+    /// share their restore id too. But each drops the client URLs, which a member publishes before it serves.
+    pub fn history_of(&self, id: u64) -> Option<u64> {
+        let member = self.members.get(id)?;
+        let has_served = !member.member_attributes.as_ref()?.client_urls.is_empty();
+        (has_served && !members::is_learner(member)).then_some(self.restore_id)
+    }
+
+    /// Returns whether a peer is a voter of this history. `claimed` is the result of `history_of` in its own state.
+    pub fn shares_history(&self, peer: u64, claimed: Option<u64>) -> bool {
+        claimed.is_some() && claimed == self.history_of(peer)
+    }
+}
+
+fn stored_id(what: &'static str, value: &[u8]) -> Result<u64, FatalError> {
+    let id = <[u8; 8]>::try_from(value).map_err(|e| FatalError::Stored { what, why: e.to_string() })?;
+    Ok(u64::from_be_bytes(id))
 }
 
 /// Loads the users and roles from the pairs of their tree.
@@ -361,6 +380,7 @@ pub fn cluster_version_entry(version: Version) -> (Vec<u8>, Bytes) {
 }
 
 pub const CLUSTER_ID: &[u8] = b"cluster_id";
+const RESTORE_ID: &[u8] = b"restore_id";
 const CLUSTER_VERSION: &[u8] = b"cluster_version";
 const MIRROR: &[u8] = b"mirror";
 const DOWNGRADE: &[u8] = b"downgrade";

@@ -6,9 +6,10 @@
 //!           2. the same state and the same founders give the same new state on every member.
 //! Never     touches the WAL: the code that creates the new members creates their WALs.
 
-use super::{CLUSTER_ID, FatalError, State, alarms::Alarms, members::Members, registering};
+use super::{CLUSTER_ID, FatalError, RESTORE_ID, State, alarms::Alarms, members::Members, registering};
 use crate::{EntryId, LogIndex, Term, founders::Founders, history::History, registry::Registry};
 use bytes::Bytes;
+use cairn_engine::random::draw;
 use cairn_mvcc::SmallTree;
 use cairn_proto::etcdserverpb::AlarmType;
 use prost::Message;
@@ -33,6 +34,9 @@ impl State {
         }
         let id = Bytes::copy_from_slice(&founders.cluster_id.0.to_be_bytes());
         batch.small_put(SmallTree::Meta, CLUSTER_ID, id)?;
+        // Members are restored one by one, so only their common state can give them a common id.
+        let restore_id = draw(draw(index, term), batch.revision().cast_unsigned());
+        batch.small_put(SmallTree::Meta, RESTORE_ID, Bytes::copy_from_slice(&restore_id.to_be_bytes()))?;
         for alarm in self.cluster.alarms.list(AlarmType::Nospace as i32) {
             batch.small_delete(SmallTree::Alarm, &Alarms::key(alarm.member_id, alarm.alarm))?;
             self.cluster.alarms.clear(alarm.member_id, alarm.alarm);
@@ -48,6 +52,7 @@ impl State {
         batch.commit(index, term)?;
         self.cluster.members = members;
         self.cluster.cluster_id = Some(founders.cluster_id);
+        self.cluster.restore_id = restore_id;
         Ok(())
     }
 }

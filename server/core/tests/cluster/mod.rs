@@ -4,6 +4,7 @@
 mod distant;
 mod gray;
 mod lost;
+mod reverted;
 mod timing;
 
 use bytes::Bytes;

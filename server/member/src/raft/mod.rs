@@ -41,3 +41,4 @@ pub(crate) mod preloader;
 pub(crate) mod priority;
 pub(crate) mod proposer;
 pub(crate) mod replica;
+pub(crate) mod reverted;

@@ -7,7 +7,10 @@
 //!           2. a guest runs no turn that may read old entries from the disk.
 //! Never     waits for another stage.
 
-use super::gather::{WriteGatherer, is_small_batch};
+use super::{
+    gather::{WriteGatherer, is_small_batch},
+    reverted::{RevertGuard, name_history},
+};
 use crate::{
     peer::replication::snapshot::start_transfer,
     state::{
@@ -21,7 +24,7 @@ use cairn_core::{
     buffers::{append_moving, clear_for_reuse},
     replica::{
         Effects, Health, HostStatus, Input, Leadership, Proposal, Replica,
-        message::{MessageKind, PeerEntry, PeerMessage},
+        message::{CommitMark, MessageKind, PeerEntry, PeerMessage},
     },
 };
 use cairn_engine::failpoints::{self, failpoint};
@@ -62,6 +65,7 @@ struct ReplicaStage {
     proposals: Vec<Proposal<LocalProposal>>,
     forwarded: Vec<ReplicaInput>,
     effects: MemberEffects,
+    revert_guard: RevertGuard,
 }
 
 /// The messages of one turn, by kind.
@@ -76,6 +80,7 @@ struct InputBatch {
     /// The room that messages from peers have in the queue. It is free once the replica has taken them in.
     permits: Vec<OwnedSemaphorePermit>,
     snapshots: Vec<(EntryId, oneshot::Sender<bool>)>,
+    commits: Vec<(CommitMark, oneshot::Sender<bool>)>,
     progress: Vec<oneshot::Sender<Vec<(u64, u64)>>>,
 }
 
@@ -106,6 +111,7 @@ pub(crate) fn start(shared: &Arc<SharedState>, replica: MemberReplica) {
         proposals: Vec::new(),
         forwarded: Vec::new(),
         effects: Effects::default(),
+        revert_guard: RevertGuard::default(),
     };
     let stage = GuardedStage { name: "replica", life, stage };
     shared.queues.replica.start(Box::new(stage), NextTurn::At(next_tick));
@@ -135,6 +141,9 @@ impl Stage for ReplicaStage {
         // The commit index is published before the state gets the entries up to it.
         self.publish_status();
         self.publish_health();
+        while let Some((peer, mark)) = self.effects.diverged.pop_first() {
+            self.revert_guard.on_diverged(&self.shared, MemberId(peer), mark);
+        }
         perform(&self.shared, &mut self.effects);
         failpoint("raftBeforeAdvance");
         if !is_open || self.shared.life.is_ended() {
@@ -236,6 +245,10 @@ impl ReplicaStage {
             let must_install = std::mem::take(&mut self.effects.install);
             // The receiver is gone if the member ends.
             to.send(must_install).ok();
+        }
+        for (mark, to) in batch.commits.drain(..) {
+            // The caller may be gone.
+            to.send(self.replica.has_lost(&mark)).ok();
         }
         for to in batch.progress.drain(..) {
             // The caller may be gone.
@@ -357,6 +370,7 @@ fn sort(messages: &mut Vec<ReplicaMessage>, mut sorted: InputBatch) -> InputBatc
                 sorted.permits.push(permit);
             }
             ReplicaMessage::CheckSnapshot { last, to } => sorted.snapshots.push((last, to)),
+            ReplicaMessage::CheckCommit { mark, to } => sorted.commits.push((mark, to)),
             ReplicaMessage::GetProgress(to) => sorted.progress.push(to),
         }
     }
@@ -433,6 +447,7 @@ fn send_to_peers(shared: &Arc<SharedState>, effects: &mut MemberEffects) {
             let leads = shared.raft.leads.load(Ordering::Acquire);
             failpoint(if leads { "raftBeforeLeaderSend" } else { "raftBeforeFollowerSend" });
         }
+        name_history(shared, &mut effects.messages);
         let not_sent = shared.peers.dispatch(effects.messages.drain(..));
         shared.queues.replica.extend(not_sent);
     }

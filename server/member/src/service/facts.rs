@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The facts that a member knows about itself and its cluster. Names and keys have their hidden characters escaped.
 
-use super::registry_facts;
+use super::{history::mark, registry_facts};
 use crate::{
     handle::Member,
-    state::{LeaseListener, shared::SharedState},
+    state::{LeaseListener, revert_alarm_ids, shared::SharedState},
     storage::disk::copy_on_write,
     types::printable,
 };
@@ -13,11 +13,15 @@ use cairn_engine::{
     io::{self, Fallback},
     without_advice,
 };
-use cairn_insight::{Alarm, ClusterFacts, DiskFacts, LaggingWatcher, MemberFacts, Role, StoreFacts};
+use cairn_insight::{
+    Alarm, ClusterFacts, DiskFacts, LaggingWatcher, MemberFacts, Role, StoreFacts, TimeMark,
+};
 use cairn_proto::etcdserverpb as pb;
 use std::{path::Path, sync::atomic::Ordering, time::Instant};
 
 const LAGGING_WATCHERS_MAX: usize = 8;
+/// A cluster that has stopped for reverted disks reports this many of the last seconds with a write.
+const TIME_MARKS_MAX: usize = 4096;
 
 impl Member {
     /// Returns the alarms, and the members with only their ids, names, client URLs and the role of learners.
@@ -78,13 +82,15 @@ impl Member {
         let leases = shared.leases.lessor().len() as u64;
         let upstream = shared.cluster.routing.upstream();
         let damage = shared.life.damage.reports().borrow().as_ref().map(|damage| without_advice(damage));
+        let revision = reader.revision().unwrap_or_default();
+        let revert_alarm_ids = revert_alarm_ids(&shared.cluster.view());
         let mut facts = MemberFacts {
             id: shared.member_id.to_string(),
             version: env!("CARGO_PKG_VERSION").into(),
             leader_id: if leader == 0 { String::new() } else { MemberId(leader).to_string() },
             term: raft.term.load(Ordering::Relaxed),
             applied_index: raft.applied_index.load(Ordering::Relaxed),
-            revision: reader.revision().unwrap_or_default(),
+            revision,
             compact_revision: reader.compact_revision().unwrap_or_default(),
             store: Some(store_facts(shared)),
             disk: Some(disk_facts(shared)),
@@ -107,6 +113,8 @@ impl Member {
             has_served_snapshot: shared.journal.has_served_snapshot.load(Ordering::Relaxed),
             backup: shared.backups.facts(),
             backups: shared.backups.facts_of_targets(),
+            time_marks: time_marks(shared, revision, !revert_alarm_ids.is_empty()),
+            revert_alarm_ids: revert_alarm_ids.into_iter().map(|id| MemberId(id).to_string()).collect(),
             ..Default::default()
         };
         registry_facts::add_to_member(shared, &mut facts);
@@ -127,6 +135,17 @@ impl Member {
     pub fn on_lease_end(&self, listener: LeaseListener) {
         assert!(self.shared.journal.lease_listener.set(listener).is_ok(), "a member has one listener");
     }
+}
+
+/// Returns the time of the newest revision, and those of the revisions before it if the member is reverted.
+fn time_marks(shared: &SharedState, revision: i64, is_reverted: bool) -> Vec<TimeMark> {
+    // The state holds this lock for a whole batch, in which it may hang.
+    let Ok(timeline) = shared.timeline.try_lock() else { return Vec::new() };
+    if !is_reverted {
+        return timeline.from_revision(revision).take(1).map(mark).collect();
+    }
+    let older = timeline.from_revision(0).count().saturating_sub(TIME_MARKS_MAX);
+    timeline.from_revision(0).skip(older).map(mark).collect()
 }
 
 fn store_facts(shared: &SharedState) -> StoreFacts {

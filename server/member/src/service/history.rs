@@ -245,7 +245,7 @@ fn lock_timeline(timeline: &Mutex<Timeline>) -> MutexGuard<'_, Timeline> {
     timeline.lock().expect("a failure under this lock ends the member")
 }
 
-fn mark(mark: cairn_core::timeline::TimeMark) -> TimeMark {
+pub(super) fn mark(mark: cairn_core::timeline::TimeMark) -> TimeMark {
     TimeMark { second: mark.second, revision: mark.revision, is_exact: mark.is_exact }
 }
 

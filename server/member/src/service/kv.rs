@@ -58,6 +58,7 @@ impl Member {
         let done = async {
             if !request.serializable {
                 self.shared.linearizer.catch_up().await?;
+                self.shared.cluster.check_not_reverted()?;
             }
             let first_bytes_max = first_bytes_max();
             let read = |request| {
@@ -146,6 +147,7 @@ impl Member {
                 let done = async {
                     if path == TxnPath::Linearizable {
                         self.shared.linearizer.catch_up().await?;
+                        self.shared.cluster.check_not_reverted()?;
                     }
                     // etcd sends a nested transaction through its log, where the alarm CORRUPT refuses it (ALARM-6).
                     if validate::has_nested(&request) {

@@ -11,9 +11,9 @@
 use crate::{
     handle::Member,
     peer::client::{hashes::other_members, health::is_left_behind, members},
-    raft::outcome::PendingWrite,
+    raft::{outcome::PendingWrite, reverted},
     state::{NodeStatus, ReplicaMessage},
-    types::wall_s,
+    types::{Caller, wall_s},
 };
 use ::http::StatusCode;
 use cairn_core::{
@@ -90,8 +90,14 @@ impl Member {
         request: pb::MemberRemoveRequest,
     ) -> Result<pb::MemberRemoveResponse, RpcError> {
         self.shared.linearizer.check_can_respond().await?;
-        self.check_quorum("remove", ChangeKind::Remove, MemberId(request.id)).await?;
-        let members = self.change_members(ChangeKind::Remove, MemberId(request.id), None).await?;
+        let id = MemberId(request.id);
+        // Only an operator may give up the writes of an intact member. `--members-file` must not.
+        if matches!(self.client.caller, Caller::Itself) && self.shared.cluster.has_stopped_for(id) {
+            return Err(errors::CORRUPT);
+        }
+        self.check_quorum("remove", ChangeKind::Remove, id).await?;
+        let members = self.change_members(ChangeKind::Remove, id, None).await?;
+        reverted::end_stop(&self.shared, id).await;
         Ok(pb::MemberRemoveResponse { header: Some(self.shared.cluster.header_at(0)), members })
     }
 

@@ -72,6 +72,7 @@ impl Member {
         validate::check_range_stream(&request)?;
         if !request.serializable {
             shared.linearizer.catch_up().await?;
+            shared.cluster.check_not_reverted()?;
         }
         let auth_context = shared.auth.auth_context(client).await?;
         if let Some(auth_context) = &auth_context {

@@ -14,15 +14,16 @@ use crate::{
     peer::{table::Peers, transport::headers::PeerIdentity},
     settings::live::LiveSettings,
 };
-use cairn_core::{ClusterId, MemberId, Version, registry::Registry, state::ClusterView};
-use cairn_proto::etcdserverpb as pb;
+use cairn_core::{ClusterId, MemberId, RpcError, Version, registry::Registry, state::ClusterView};
+use cairn_insight::diagnosis::{is_revert_alarm_id, revert_alarm_id};
+use cairn_proto::{errors, etcdserverpb as pb};
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use std::{
     mem,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 use tokio::sync::{Notify, watch};
@@ -42,6 +43,8 @@ pub(crate) struct ClusterState {
     pub revocations: AtomicU64,
     pub routing: Routing,
     view: Mutex<Arc<ClusterView>>,
+    /// The view has an alarm for reverted disks. Each linearizable read checks this.
+    is_reverted: AtomicBool,
     registry: watch::Sender<Arc<Registry>>,
 }
 
@@ -65,6 +68,7 @@ impl ClusterState {
             revocations: AtomicU64::new(revocations_digest(&Registry::default())),
             routing: Routing::default(),
             view: Mutex::default(),
+            is_reverted: AtomicBool::new(false),
             registry: watch::Sender::default(),
         }
     }
@@ -92,6 +96,7 @@ impl ClusterState {
 
     /// Publishes a new view, and returns the one before it.
     pub(crate) fn replace_view(&self, view: ClusterView) -> Arc<ClusterView> {
+        self.is_reverted.store(!revert_alarm_ids(&view).is_empty(), Ordering::Release);
         let view = Arc::new(view);
         mem::replace(&mut *self.view.lock(), view)
     }
@@ -123,6 +128,16 @@ impl ClusterState {
     /// Returns whether the alarm CORRUPT names this member.
     pub(crate) fn has_corrupt_alarm(&self) -> bool {
         self.view().alarms.is_on(self.member_id.0, pb::AlarmType::Corrupt)
+    }
+
+    /// Returns whether the cluster has stopped because this peer has committed entries that the majority has lost.
+    pub(crate) fn has_stopped_for(&self, peer: MemberId) -> bool {
+        self.view().alarms.is_on(revert_alarm_id(peer.0), pb::AlarmType::Corrupt)
+    }
+
+    /// Refuses a linearizable read of keys if this member is known to lack committed entries.
+    pub(crate) fn check_not_reverted(&self) -> Result<(), RpcError> {
+        if self.is_reverted.load(Ordering::Acquire) { Err(errors::CORRUPT) } else { Ok(()) }
     }
 
     pub(crate) fn node_status(&self, member_id: MemberId) -> NodeStatus {
@@ -173,6 +188,12 @@ impl ClusterState {
         }
         self.versions.changed.notify_one();
     }
+}
+
+/// Returns the member ids of the alarms for reverted disks.
+pub(crate) fn revert_alarm_ids(view: &ClusterView) -> Vec<u64> {
+    let alarms = view.alarms.list(pb::AlarmType::Corrupt as i32);
+    alarms.iter().map(|alarm| alarm.member_id).filter(|id| is_revert_alarm_id(*id)).collect()
 }
 
 fn revocations_digest(registry: &Registry) -> u64 {

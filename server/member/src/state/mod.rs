@@ -16,7 +16,7 @@ pub(crate) mod shared;
 pub(crate) mod threads;
 mod timeouts;
 
-pub(crate) use cluster::ClusterState;
+pub(crate) use cluster::{ClusterState, revert_alarm_ids};
 pub(crate) use compactions::CompactionClients;
 pub use compactions::CompactionGuard;
 pub(crate) use journal::{EventJournal, LeaseListener};

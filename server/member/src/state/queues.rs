@@ -11,7 +11,10 @@ use crate::{
 use cairn_core::{
     EntryId, LogIndex, RpcError,
     admission::Permit,
-    replica::{CommittedEntry, Input, Leadership, message::PeerMessage},
+    replica::{
+        CommittedEntry, Input, Leadership,
+        message::{CommitMark, PeerMessage},
+    },
     state::{ApplyResult, ProposalContext},
 };
 use cairn_scheduler::stage::{StagePool, StageQueue};
@@ -87,6 +90,11 @@ pub(crate) enum ReplicaMessage {
     /// Asks whether a snapshot that ends at this entry has to be installed.
     CheckSnapshot {
         last: EntryId,
+        to: oneshot::Sender<bool>,
+    },
+    /// Asks whether this member has lost an entry that a peer has committed.
+    CheckCommit {
+        mark: CommitMark,
         to: oneshot::Sender<bool>,
     },
     /// Asks how much of the Raft log each member is known to have, if this one leads.

@@ -32,7 +32,8 @@ pub enum StartError {
     /// The store differs from the stores of peers (CO-1).
     #[error(
         "checkInitialHashKV failed: {member_id} found data inconsistency with peers: at revision {revision} its data \
-         differ from {differs_from}: remove the member and add it again with an empty data directory"
+         differ from {differs_from}: remove the member and add it again with an empty data directory, unless the \
+         disks of the others were reverted"
     )]
     Diverged { member_id: MemberId, differs_from: String, revision: i64 },
     /// The member failed while it was starting.

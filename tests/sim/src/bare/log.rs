@@ -131,6 +131,11 @@ impl MemLog {
         MemLog::with_content(surviving)
     }
 
+    /// Returns what a snapshot of the disk has now.
+    pub fn durable_copy(&self) -> MemLog {
+        MemLog::with_content(self.inner().durable.clone())
+    }
+
     /// Returns whether some appends are not synced.
     pub(super) fn is_behind(&self) -> bool {
         !self.inner().pending.is_empty()

@@ -6,7 +6,8 @@
 //! Owns      the order of the steps of a seed, and its faults.
 //! Holds     1. a term has one leader. A committed entry is durable at a majority, and all replicas commit it;
 //!           2. a proposal is in the log at most once. A read sees everything that was answered before it began;
-//!           3. while no disk loses synced data, no message is refused and no entry is missing;
+//!           3. while no disk loses synced data, no message is refused, no entry is missing, and no leader
+//!              stops the cluster for reverted disks;
 //!           4. without faults, the cluster reaches a state with one leader, one log and no waiting requests.
 //! Never     uses random numbers that do not come from its seed.
 
@@ -369,6 +370,9 @@ impl BareCluster {
         let effects = &mut peer.effects;
         if let Some((from, reason)) = effects.misbehaved.pop() {
             return broken!("{id} refused a message of {from}: {reason}");
+        }
+        if let Some((peer, mark)) = effects.diverged.pop_first() {
+            return broken!("{id} stops the cluster for entry {} of {peer}", mark.index);
         }
         if let Some(reason) = effects.failed.take() {
             return broken!("{id} stops: {reason}");

@@ -2,6 +2,7 @@
 //! The requests that a member sends to the peer port of another by plain HTTP. They work without a running member, as a
 //! join needs.
 
+pub(crate) mod commits;
 pub mod hashes;
 pub mod health;
 pub mod members;

@@ -13,14 +13,19 @@ use crate::{
     handle::Member,
     peer::{
         client::{
+            commits::{self, COMMIT, commit_text},
             health::{DISK_SPACE, PROGRESS, progress_text, space_text},
             members::HASH_KV,
         },
-        transport::http::reply,
+        transport::http::{REQUEST_BYTES_MAX, reply},
     },
+    raft::reverted,
+    state::shared::SharedState,
 };
 use ::http::{Request, Response, StatusCode};
 use cairn_host::net::transport::{body::ResponseBody, upload::IncomingBody};
+use http_body_util::{BodyExt as _, Limited};
+use std::sync::Arc;
 
 pub use forwarded::accept_forwarded_call;
 
@@ -30,6 +35,7 @@ pub fn is_ours(path: &str) -> bool {
         || forwarded::is_ours(path)
         || leases::is_ours(path)
         || members::is_ours(path)
+        || path == COMMIT
         || path == DISK_SPACE
         || path == PROGRESS
 }
@@ -52,6 +58,8 @@ pub async fn serve_from(
     let allows_unnamed = is_certified || (path == HASH_KV && callers::may_await_swap(shared));
     match callers::admit(shared, allows_unnamed, request.headers()) {
         Ok(_) if leases::is_ours(path) => leases::serve(member, request).await,
+        Ok(callers::CallerKind::Member) if path == COMMIT => serve_commit(shared, request).await,
+        Ok(_) if path == COMMIT => reply(StatusCode::FORBIDDEN, "the caller does not name itself\n"),
         Ok(_) if path == DISK_SPACE => {
             reply(StatusCode::OK, space_text(shared.disk.space.shortage().borrow().is_some()))
         }
@@ -62,4 +70,14 @@ pub async fn serve_from(
             rejection.into()
         }
     }
+}
+
+async fn serve_commit(shared: &Arc<SharedState>, request: Request<IncomingBody>) -> Response<ResponseBody> {
+    let (head, body) = request.into_parts();
+    let body = Limited::new(body, REQUEST_BYTES_MAX).collect().await.ok();
+    let Some((peer, mark)) = body.and_then(|body| commits::read_request(&head.headers, body.to_bytes()))
+    else {
+        return reply(StatusCode::BAD_REQUEST, "error unmarshalling request\n");
+    };
+    reply(StatusCode::OK, commit_text(reverted::stop_if_lost(shared, peer, mark).await))
 }

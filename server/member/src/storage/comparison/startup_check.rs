@@ -3,12 +3,14 @@
 //!
 //! Owns      what is compared at a start, and the refusal of the start (CO-1).
 //! Holds     1. a member that starts waits a bounded time for its peers, and starts if they do not answer;
-//!           2. by default it reads a bounded part of its store. The leader's next round compares the rest.
+//!           2. by default it reads a bounded part of its store. The leader's next round compares the rest;
+//!           3. a member whose data differ because its peers have lost committed entries starts. They stop instead.
 //! Never     evaluates the hashes, which `cairn_core::divergence` does, and never repairs data.
 
 use crate::{
     peer::{
         client::{
+            commits::is_lost_by_any,
             hashes::{HashKind, HashQuery, PeerAddress, other_members},
             slices::SliceClient,
         },
@@ -20,10 +22,12 @@ use crate::{
 use cairn_core::{
     ClusterId, MemberId,
     divergence::{StartComparison, compare_at_start},
+    replica::message::CommitMark,
 };
-use cairn_engine::without_advice;
+use cairn_engine::{wal::Wal, without_advice};
+use cairn_host::run_blocking;
 use cairn_mvcc::{HASHED_STORE_BYTES_MAX, OpError, Reader, Revision, SCHEMA};
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 use tracing::{error, info, warn};
 
 /// A member compares this many of its newest revisions, at any size of its store.
@@ -42,6 +46,10 @@ pub(crate) struct StartupCheck {
     stored_bytes: u64,
     dialer: PeerDialer,
     peers: Vec<PeerAddress>,
+    wal: Arc<Wal>,
+    committed: u64,
+    /// `None` if this member is no voter of its peers' history, as after `--force-new-cluster`.
+    restore_id: Option<u64>,
 }
 
 impl StartupCheck {
@@ -71,6 +79,9 @@ impl StartupCheck {
             stored_bytes: stored_bytes + booted.db.stats().saved_bytes,
             dialer: options.dialer.clone(),
             peers,
+            wal: booted.wal.clone(),
+            committed: booted.replica.committed(),
+            restore_id: cluster.history_of(member_id.0).filter(|_| !options.boot.force_new_cluster),
         })
     }
 
@@ -87,6 +98,14 @@ impl StartupCheck {
         };
         let differs_from: Vec<String> = decision.differs_from.iter().map(|id| format!("{id:x}")).collect();
         let differs_from = differs_from.join(", ");
+        if decision.refuses && self.have_peers_lost_entries().await {
+            error!(
+                peers = differs_from,
+                advice = "keep this member's data, and run `cairnctl doctor` at another member",
+                "the other members have lost entries that this one has committed, as after a return to disk snapshots"
+            );
+            return Ok(());
+        }
         if decision.refuses {
             return Err(StartError::Diverged { member_id: self.member_id, differs_from, revision });
         }
@@ -99,6 +118,14 @@ impl StartupCheck {
             );
         }
         Ok(())
+    }
+
+    async fn have_peers_lost_entries(&self) -> bool {
+        let wal = self.wal.clone();
+        let committed = self.committed;
+        let Some(mark) = run_blocking(move || CommitMark::at(&*wal, committed)).await else { return false };
+        let mark = CommitMark { restore_id: self.restore_id, ..mark };
+        is_lost_by_any(&self.dialer, self.cluster_id, self.member_id, &self.peers, mark, self.timeout).await
     }
 
     /// Compares the whole store if it is small, or if the operator asks for it. Returns the compared revision too.

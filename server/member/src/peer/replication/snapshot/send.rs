@@ -88,7 +88,8 @@ pub(crate) async fn send(
     }
     // Raft would ask again at once, and each attempt reads the store up to the damage.
     let has_met_damage = sent.as_ref().is_err_and(|error| error.damage().is_some());
-    let pause = has_met_damage.then(|| pause_after_failure(since.elapsed()));
+    let is_withheld = matches!(sent, Err(TransferError::ReceiverIntact));
+    let pause = (has_met_damage || is_withheld).then(|| pause_after_failure(since.elapsed()));
     tokio::spawn(async move {
         if let Some(pause) = pause {
             tokio::time::sleep(pause).await;
@@ -113,6 +114,10 @@ async fn transfer(
     wanted: Option<LogIndex>,
     hold: &LogHold,
 ) -> Result<(Result<(), TransferError>, bool), TransferError> {
+    // A later leader may have released the entries that show the conflict. The alarm remembers it.
+    if shared.cluster.has_stopped_for(peer) {
+        return Err(TransferError::ReceiverIntact);
+    }
     let db = shared.disk.db.clone();
     let snapshot = tokio::task::spawn_blocking(move || db.snapshot()).await??;
     let index = snapshot.header().meta.applied_index;

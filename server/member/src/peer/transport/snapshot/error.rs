@@ -33,6 +33,8 @@ pub(crate) enum TransferError {
     MemberEnds,
     #[error("the receiver has restarted without an answer")]
     ReceiverRestarted,
+    #[error("the receiver has committed entries that this store lacks")]
+    ReceiverIntact,
     #[error("{0}")]
     Dial(Box<DialError>),
     #[error("{0}")]

@@ -1,0 +1,91 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Two of three real members return to snapshots of their disks, and write on before the intact one is back.
+
+use super::Operator;
+use cairn_tests::server::{Program, Server};
+use serde_json::Value;
+use std::{fs, process::Command};
+
+const LOST_WRITES: usize = 3;
+/// The majority passes the revision of the intact member, so the comparison at its start finds other data.
+const LATER_WRITES: usize = 8;
+
+async fn stop_all(servers: &mut [Server]) {
+    for server in servers.iter_mut().rev() {
+        server.stop().await;
+    }
+}
+
+async fn start_all(servers: &mut [Server]) {
+    servers.iter_mut().for_each(Server::begin);
+    for server in servers {
+        server.begun().await;
+    }
+}
+
+fn write(operator: &Operator, prefix: &str, count: usize) {
+    for number in 0..count {
+        operator.ok(&["put", &format!("{prefix}{number}"), "v"]);
+    }
+}
+
+fn count(operator: &Operator, prefix: &str) -> usize {
+    operator.ok(&["get", "--prefix", prefix, "--keys-only"]).matches(prefix).count()
+}
+
+async fn expect_stop(operator: &Operator) {
+    let newest = 1 + LATER_WRITES;
+    let lists_later_writes = |report: &Value| {
+        let finding = &report["findings"][0];
+        let later = finding["measurements"][2].as_str().unwrap_or_default();
+        finding["id"] == "disks-reverted" && later.ends_with(&format!(" to {newest}"))
+    };
+    let report = operator.until(&["doctor"], lists_later_writes).await;
+    assert!(report["verdict"].as_str().is_some_and(|verdict| verdict.starts_with("only m2 is intact")));
+    for words in [&["get", "/lost/0"][..], &["put", "k", "v"]] {
+        let refused = operator.run(words);
+        assert!(refused.code != 0 && refused.err.contains("corrupt cluster"), "{words:?}: {}", refused.err);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reverted_disks_stop_the_cluster_until_an_operator_gives_the_intact_member_up() {
+    let program = Program::cairn().arg("--heartbeat-interval=30").arg("--election-timeout=300");
+    let mut servers = Vec::from_iter((0..3).map(|_| Server::idle(program.clone())));
+    Server::found_cluster(&mut servers).await;
+    let majority = Operator::of(&servers[..2]);
+    let intact = Operator::of(&servers[2..]);
+    let snapshot_of = |server: &Server| server.data_dir().with_extension("snapshot");
+    stop_all(&mut servers).await;
+    for server in &servers[..2] {
+        let copy = Command::new("cp").arg("-a").arg(server.data_dir()).arg(snapshot_of(server)).status();
+        assert!(copy.expect("cp runs").success());
+    }
+    start_all(&mut servers).await;
+    write(&intact, "/lost/", LOST_WRITES);
+    stop_all(&mut servers).await;
+    for server in &servers[..2] {
+        fs::remove_dir_all(server.data_dir()).expect("the test owns it");
+        fs::rename(snapshot_of(server), server.data_dir()).expect("the test owns it");
+    }
+    start_all(&mut servers[..2]).await;
+    write(&majority, "/later/", LATER_WRITES);
+
+    servers[2].begin();
+    expect_stop(&majority).await;
+    majority.screen(&["doctor"]);
+    stop_all(&mut servers[..2]).await;
+    servers[..2].iter_mut().for_each(Server::begin);
+    expect_stop(&majority).await;
+
+    servers[2].kill();
+    majority.until(&["doctor"], |report| report["findings"].to_string().contains("member-down")).await;
+    majority.ok(&["member", "remove", "m2"]);
+    majority.ok(&["put", "k", "v"]);
+    assert_eq!((count(&majority, "/lost/"), count(&majority, "/later/")), (0, LATER_WRITES));
+
+    stop_all(&mut servers[..2]).await;
+    servers[2].give(["--force-new-cluster".to_owned()]);
+    servers[2].restart().await;
+    assert_eq!((count(&intact, "/lost/"), count(&intact, "/later/")), (LOST_WRITES, 0));
+}
