@@ -19,12 +19,15 @@ from collections.abc import Iterator
 import hosts
 from hosts import Host
 from living import Cluster, note
-from procedures import PROCEDURES
+from procedures import PROCEDURES, revert_disks
 from support import sh, until
 
 DEBIAN, PACKAGE, ETCD, RECIPIENT, IDENTITY, SEED, LENGTH = sys.argv[1:]
 CLOCK_OFFSETS_S = [-25 * 86_400, -3600, 3600, 20 * 86_400]
 TROUBLES = ["none", "none", "power-midway", "slow-link", "clock", "cut-link", "power", "blackout"]
+# This one ends in a recovery, for which the short lives have no time.
+if LENGTH != "half":
+    TROUBLES.append("reverted-disks")
 
 
 def sequence(seed: int) -> list[str]:
@@ -82,6 +85,8 @@ def afterwards(trouble: str) -> None:
             host.cut_power()
         for host in cluster.hosts:
             host.switch_on()
+    if trouble == "reverted-disks":
+        revert_disks(cluster)
 
 
 def print_logs() -> None:

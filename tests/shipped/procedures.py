@@ -13,7 +13,7 @@ from collections.abc import Callable
 from hosts import OWN_ADDRESS, Host
 from living import MEMBERS, Cluster, Command, flags_of, note, run, run_accepting
 from support import get, says, sh, start, stop, until
-from witness import APP, PREFIX, accepts, served_cluster
+from witness import APP, PREFIX, accepts, check_findings, served_cluster
 
 MEMBERS_MAX = 4
 ROTATIONS_MAX = 4
@@ -131,6 +131,41 @@ def recover_quorum(cluster: Cluster) -> list[Host]:
     said = found(cluster, survivor, f"{RECOVERY} {cluster.rng.choice(['', '--replace'])}")
     cluster.take_as_production(survivor, said, kept)
     return lost
+
+
+def revert_disks(cluster: Cluster) -> None:
+    """All members but one return to snapshots of their data, and the operator recovers from the one that is named."""
+    hosts = cluster.hosts
+    intact = cluster.any()
+    reverted = [host for host in hosts if host is not intact]
+    if cluster.backup:
+        cluster.stop_backup(cluster.backup[0])
+    for host in reverted:
+        host.kill_member()
+        host.run("cp -a /var/lib/cairn/member /var/lib/member.snapshot")
+        host.start_member()
+    cluster.witness.write(hosts)
+    # The load pauses, because the recovery gives up what the reverted members acknowledge.
+    cluster.set_hosts([])
+    kept = cluster.witness.write(hosts)
+    for host in hosts:
+        host.kill_member()
+    for host in reverted:
+        host.run("rm -r /var/lib/cairn/member; mv /var/lib/member.snapshot /var/lib/cairn/member")
+        host.start_member()
+    until("a quorum of the reverted members", lambda: served_cluster(reverted[0]))
+    cluster.witness.write_to_rival(reverted)
+    intact.start_member()
+    findings = check_findings(reverted[0], ["disks-reverted"], (*CLOCK, "backup-behind", "rotation-unfinished"))
+    assert f"only {intact.name} is intact" in findings["disks-reverted"]["cause"], findings
+    assert not served_cluster(reverted[0]), "the reverted members still serve"
+    note("reverted disks stop the cluster")
+    cluster.hosts = hosts
+    for host in cluster.give_up_production(intact):
+        host.destroy()
+    intact.kill_member()
+    cluster.take_as_production(intact, found(cluster, intact, RECOVERY), kept)
+    cluster.finish_recovery()
 
 
 def found(cluster: Cluster, host: Host, flags: str, between: Callable[[], None] = lambda: None) -> str:
