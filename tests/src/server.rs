@@ -1,11 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A server process of a test: etcd or Cairn, on free ports of the loopback, with its own directory.
+//! A server process of a test: etcd or Cairn, on the loopback, with its own directory.
 //!
-//! Owns      its directory, its ports and its flags, over all its starts.
-//! Holds     1. when `start` returns, the server has answered a request;
+//! A test chooses the ports before the start, unless the server is [isolated](Server::idle_isolated).
+//!
+//! Owns      its directory, its ports, its flags and its log, over all its starts.
+//! Holds     1. when `start`, `restart` or `begun` returns, the server serves clients;
 //!           2. the server ends with the test, and at the end of its life at the latest, even if the test is
 //!              killed.
-//! Never     reads the format of a log: etcd must start in the same way.
+//! Never     needs the format of the log, except for an isolated server: etcd must start in the same way.
+
+mod log;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -25,11 +29,13 @@ use crate::proxy::Net;
 use crate::tools::Etcd;
 use crate::volume::Volume;
 
+pub use log::Listener;
+
 /// The longest life of a server, unless its test sets another.
 const LIFE_S: u32 = 1_800;
 
-/// How long a server may take to answer for the first time.
-const READY: Duration = Duration::from_secs(60);
+/// How long a server may take to become ready, or to log a line.
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// How long a server may take to end when asked.
 const STOP: Duration = Duration::from_secs(20);
@@ -42,6 +48,13 @@ const START_ATTEMPTS: u32 = 3;
 const RESTART_ATTEMPTS: u32 = 20;
 
 const POLL: Duration = Duration::from_millis(10);
+
+/// The advertised URL is needed before the port is known, so it names a port that no test dials.
+const PORT_ZERO_FLAGS: [&str; 3] = [
+    "--listen-client-urls=http://127.0.0.1:0",
+    "--advertise-client-urls=http://127.0.0.1:1",
+    "--listen-peer-urls=http://127.0.0.1:0",
+];
 
 /// Page size of a Cairn store.
 const PAGE_BYTES: usize = 4096;
@@ -77,7 +90,7 @@ impl Program {
         Program::at(crate::tools::cairn_next())
     }
 
-    fn at(path: PathBuf) -> Program {
+    pub fn at(path: PathBuf) -> Program {
         Program { path, args: Vec::new(), env: Vec::new(), secure: false }
     }
 
@@ -95,19 +108,21 @@ impl Program {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum StartError {
-    #[error("{} ended: {status}", program.display())]
-    Ended { program: PathBuf, status: ExitStatus },
-    #[error("{} gave no answer in {READY:?}", program.display())]
-    Silent { program: PathBuf },
+enum WaitError {
+    #[error("the server ended: {0}")]
+    Ended(ExitStatus),
+    #[error("the server needed more than {WAIT_MAX:?}")]
+    TimedOut,
 }
 
-/// A running server.
+/// A server, whether it runs or not.
 #[derive(Debug)]
 pub struct Server {
     program: Program,
     dir: TempDir,
     data_dir: PathBuf,
+    /// See [`Server::idle_isolated`].
+    is_isolated: bool,
     /// `None` for the clock of the machine.
     clock: Option<WallClock>,
     /// The address that it listens on.
@@ -125,30 +140,56 @@ pub struct Server {
     life_s: u32,
     /// `None` while it does not run.
     process: Option<ServerProcess>,
+    /// The lines that the test has read since the last start, and the offset of the next one in the log.
+    lines: Vec<serde_json::Value>,
+    read_bytes: u64,
 }
 
 impl Server {
     /// Returns a server that is not started yet, with its ports and its directory.
     pub fn idle(program: Program) -> Server {
+        let mut server = Server::without_ports(program);
+        server.choose_ports();
+        server
+    }
+
+    /// Returns a Cairn that is not started yet, and that gets port 0 and no variable of the test but `PATH`.
+    ///
+    /// Only its log has its addresses, so it is ready when the log says so, and it gets no request but the test's. It
+    /// may run a command such as `grpc-proxy start` instead of a member.
+    pub fn idle_isolated(program: Program) -> Server {
+        let mut server = Server::without_ports(program);
+        server.is_isolated = true;
+        server
+    }
+
+    fn without_ports(program: Program) -> Server {
         let dir =
             tempfile::Builder::new().prefix("cairn-test-").tempdir().expect("a directory for the server");
-        let (client_port, peer_port) = free_ports();
         Server {
             program,
             data_dir: dir.path().join("data"),
             dir,
+            is_isolated: false,
             clock: None,
             host: "127.0.0.1".to_owned(),
             within: Vec::new(),
-            client_port,
-            peer_port,
+            client_port: 0,
+            peer_port: 0,
             secure_port: 0,
             peer_scheme: "http",
             net: None,
-            advertised_port: peer_port,
+            advertised_port: 0,
             life_s: LIFE_S,
             process: None,
+            lines: Vec::new(),
+            read_bytes: 0,
         }
+    }
+
+    fn choose_ports(&mut self) {
+        (self.client_port, self.peer_port) = free_ports();
+        self.advertised_port = self.peer_port;
     }
 
     /// Starts `count` members of one cluster, `m0`, `m1` and so on, and waits until all answer.
@@ -207,8 +248,7 @@ impl Server {
 
     /// Starts the server without waiting for an answer.
     pub fn begin(&mut self) {
-        assert!(self.process.is_none(), "it runs already");
-        self.spawn();
+        self.begin_with(&[]);
     }
 
     /// Waits until the process runs the server's program, after [`Server::begin`]. A signal reaches it from then on.
@@ -225,14 +265,13 @@ impl Server {
         }
     }
 
-    /// Waits until the server answers, after [`Server::begin`].
+    /// Waits until the server is ready, after [`Server::begin`].
     ///
     /// # Panics
     /// If it ends or stays silent.
     pub async fn begun(&mut self) {
-        if let Err(reason) = self.ready(false).await {
-            panic!("{reason}\n{}", self.log());
-        }
+        let ready = self.ready(false).await;
+        ready.unwrap_or_else(|reason| panic!("{reason}\n{}", self.log()));
     }
 
     /// Adds flags for the next start. If a flag is repeated, the last one counts.
@@ -288,10 +327,9 @@ impl Server {
     /// # Panics
     /// If it does not answer.
     pub async fn start_learner(&mut self) {
-        self.spawn();
-        if let Err(reason) = self.ready(true).await {
-            panic!("{reason}\n{}", self.log());
-        }
+        self.begin();
+        let ready = self.ready(true).await;
+        ready.unwrap_or_else(|reason| panic!("{reason}\n{}", self.log()));
     }
 
     /// Uses another program from the next start on.
@@ -307,19 +345,24 @@ impl Server {
         self.process.is_some()
     }
 
-    /// Waits until the server has ended without being asked to.
+    /// Waits until the server has ended. Reads the rest of the log if the server is isolated.
     ///
     /// # Panics
     /// If it does not end in time.
     pub async fn ended(&mut self) -> ExitStatus {
+        // The tests of isolated servers run a debug build, and also wait for ends that take half a minute.
+        let timeout = if self.is_isolated { WAIT_MAX } else { STOP };
         let begin = Instant::now();
-        while begin.elapsed() < STOP {
+        while begin.elapsed() < timeout {
             if let Some(status) = self.exit_status() {
+                if self.is_isolated {
+                    self.read_all();
+                }
                 return status;
             }
             tokio::time::sleep(POLL).await;
         }
-        panic!("not ended {STOP:?} after it was to\n{}", self.log());
+        panic!("not ended {timeout:?} after it was to\n{}", self.log());
     }
 
     /// Starts the program on a new directory and waits until it answers.
@@ -327,42 +370,41 @@ impl Server {
     /// # Panics
     /// If it ends or stays silent. The message includes its log.
     pub async fn start(program: Program) -> Server {
-        let mut server = Server::idle(program);
-        for attempt in 1..=START_ATTEMPTS {
-            (server.client_port, server.peer_port) = free_ports();
-            server.advertised_port = server.peer_port;
+        let mut server = Server::without_ports(program);
+        let choose_ports = |server: &mut Server| {
+            server.choose_ports();
             server.secure_port = free_port();
-            server.spawn();
-            match server.ready(false).await {
-                Ok(()) => return server,
-                Err(reason) => {
-                    let in_use = reports_port_in_use(&server.log());
-                    assert!(in_use && attempt < START_ATTEMPTS, "{reason}\n{}", server.log());
-                    server.kill();
-                }
-            }
-        }
-        unreachable!("the last attempt returns or panics");
+        };
+        server.start_retrying(START_ATTEMPTS, choose_ports).await;
+        server
     }
 
-    /// Starts the server again on the same directory and ports, after [`Server::kill`] or [`Server::stop`].
+    /// Starts a server that does not run, on its directory and ports, and waits until it is ready.
     ///
     /// # Panics
-    /// If it does not answer.
+    /// If it ends or stays silent.
     pub async fn restart(&mut self) {
-        assert!(self.process.is_none(), "it still runs");
-        for attempt in 1..=RESTART_ATTEMPTS {
+        self.start_retrying(RESTART_ATTEMPTS, |_| {}).await;
+    }
+
+    /// Repeats the start while a port is in use. Calls `prepare` before each attempt.
+    async fn start_retrying(&mut self, attempts: u32, prepare: impl Fn(&mut Server)) {
+        for attempt in 1..=attempts {
             let log_bytes = self.log().len();
-            self.spawn();
+            prepare(self);
+            self.begin();
             let Err(reason) = self.ready(false).await else { return };
-            let in_use = reports_port_in_use(&self.log()[log_bytes..]);
-            assert!(in_use && attempt < RESTART_ATTEMPTS, "{reason}\n{}", self.log());
+            let is_in_use = self.log()[log_bytes..].contains("address already in use");
+            assert!(is_in_use && attempt < attempts, "{reason}\n{}", self.log());
+            self.kill();
             tokio::time::sleep(POLL).await;
         }
-        unreachable!("the last attempt returns or panics");
     }
 
     pub fn url(&self) -> String {
+        if self.is_isolated {
+            return format!("http://{}", self.address());
+        }
         format!("http://{}:{}", self.host, self.client_port)
     }
 
@@ -378,6 +420,11 @@ impl Server {
     /// Returns the URL for its peers.
     pub fn peer_url(&self) -> String {
         format!("{}://{}:{}", self.peer_scheme, self.host, self.advertised_port)
+    }
+
+    /// Returns its working directory, which has its log.
+    pub fn dir(&self) -> &Path {
+        self.dir.path()
     }
 
     pub fn data_dir(&self) -> PathBuf {
@@ -439,6 +486,18 @@ impl Server {
 
     /// Returns the command line of the next start.
     pub fn flags(&self) -> Vec<String> {
+        let is_command = self.program.args.first().is_some_and(|word| !word.starts_with('-'));
+        let data_dir = format!("--data-dir={}", self.data_dir.display());
+        let own = match (self.is_isolated, is_command) {
+            (true, true) => Vec::new(),
+            (true, false) => [vec![data_dir], PORT_ZERO_FLAGS.map(str::to_owned).into()].concat(),
+            (false, _) => [vec![data_dir], self.port_flags()].concat(),
+        };
+        [own, self.program.args.clone()].concat()
+    }
+
+    /// Returns the flags of a cluster of one on the chosen ports.
+    fn port_flags(&self) -> Vec<String> {
         let mut client = self.url();
         let peer = self.peer_url();
         let listen = format!("{}://{}:{}", self.peer_scheme, self.host, self.peer_port);
@@ -446,7 +505,6 @@ impl Server {
             client = format!("{client},{}", self.secure_url());
         }
         let mut flags = Vec::from_iter(cluster_flags("test", &[format!("test={peer}")]));
-        flags.push(format!("--data-dir={}", self.data_dir().display()));
         let [listen_client, mut advertise_client, listen_peer, advertise_peer] =
             url_flags(&client, &peer, &listen);
         // etcd would add the URLs of a repeated flag.
@@ -454,20 +512,28 @@ impl Server {
             advertise_client = format!("--advertise-client-urls={}", self.secure_url());
         }
         flags.extend([listen_client, advertise_client, listen_peer, advertise_peer]);
-        flags.extend(self.program.args.clone());
         flags
     }
 
-    fn spawn(&mut self) {
+    /// Does the same as [`Server::begin`], with more flags for this start alone.
+    pub fn begin_with(&mut self, flags: &[&str]) {
+        assert!(self.process.is_none(), "it runs already");
+        let log = append_to(&self.log_path());
+        self.read_bytes = log.metadata().expect("the log is ours").len();
+        self.lines.clear();
         let mut command = bounded_command(self.life_s);
+        if self.is_isolated {
+            command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
+        }
         command
             .args(&self.within)
             .args(self.clock.iter().flat_map(WallClock::prefix))
             .arg(&self.program.path)
             .args(self.flags())
+            .args(flags)
             .envs(self.program.env.iter().map(|(k, v)| (k, v)))
             .current_dir(self.dir.path())
-            .stdout(append_to(&self.log_path()));
+            .stdout(log);
         self.process = Some(ServerProcess::spawn(&mut command, &self.log_path()));
         if let Some((net, number)) = &self.net {
             let begin = Instant::now();
@@ -512,17 +578,20 @@ impl Server {
         fs::write(&path, bytes).expect("the store is the test's own");
     }
 
-    /// Waits until the server has answered a read.
-    async fn ready(&mut self, serializable: bool) -> Result<(), StartError> {
+    /// Waits until the server has answered a read, or until an isolated one has logged that it is ready.
+    async fn ready(&mut self, serializable: bool) -> Result<(), WaitError> {
+        if self.is_isolated {
+            return self.read_until_ready().await;
+        }
         let begin = Instant::now();
-        while begin.elapsed() < READY {
+        while begin.elapsed() < WAIT_MAX {
             if let Some(status) = self.exit_status() {
-                return Err(StartError::Ended { program: self.program.path.clone(), status });
+                return Err(WaitError::Ended(status));
             }
             if let Ok(mut client) = Client::connect(&self.url()).await {
                 let read = RangeRequest { key: "ready".into(), serializable, ..Default::default() };
                 // Without a leader, the read may wait for ever.
-                let time_left = READY.saturating_sub(begin.elapsed());
+                let time_left = WAIT_MAX.saturating_sub(begin.elapsed());
                 let Ok(response) = tokio::time::timeout(time_left, client.kv.range(read)).await else {
                     break;
                 };
@@ -536,7 +605,7 @@ impl Server {
             }
             tokio::time::sleep(POLL).await;
         }
-        Err(StartError::Silent { program: self.program.path.clone() })
+        Err(WaitError::TimedOut)
     }
 
     fn find_pid(&self) -> Option<Pid> {
@@ -558,13 +627,12 @@ impl Drop for Server {
     fn drop(&mut self) {
         self.kill();
         if std::thread::panicking() {
-            eprintln!("the end of the log of {}:\n{}", self.program.path.display(), tail(&self.log()));
+            let log = self.log();
+            // The tests of an isolated server are short, and many of them judge its log.
+            let shown = if self.is_isolated { log.as_str() } else { tail(&log) };
+            eprintln!("the end of the log of {}:\n{shown}", self.program.path.display());
         }
     }
-}
-
-fn reports_port_in_use(log: &str) -> bool {
-    log.contains("address already in use")
 }
 
 fn tail(log: &str) -> &str {
