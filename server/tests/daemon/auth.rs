@@ -6,7 +6,7 @@
 //! Never     reads the member's state: it only tests the answers to callers.
 
 use crate::{
-    support::{Daemon, assert_hidden, raw_body, raw_response, run},
+    support::{assert_hidden, everything, raw_body, raw_response, run, start_daemon},
     web,
 };
 use bytes::Bytes;
@@ -19,6 +19,7 @@ use cairn_proto::{
     v3electionpb, v3lockpb,
 };
 use cairn_tests::request::{framed, get, put, watch, with_token};
+use cairn_tests::server::Server;
 use http_body::Frame;
 use http_body_util::StreamBody;
 use pb::request_op::Request as Op;
@@ -41,8 +42,8 @@ pub(crate) struct Users {
 
 impl Users {
     /// Creates root, and for each of `roles` a user of the same name with these permissions. Turns authentication on.
-    pub(crate) async fn of(daemon: &Daemon, roles: &[(&'static str, &[Granted])]) -> Users {
-        let mut auth = AuthClient::new(daemon.channel().await);
+    pub(crate) async fn of(daemon: &Server, roles: &[(&'static str, &[Granted])]) -> Users {
+        let mut auth = daemon.client().await.auth;
         let names = roles.iter().map(|(name, _)| *name).chain(["root"]);
         for name in names.clone() {
             let add =
@@ -280,7 +281,7 @@ fn route_of(method: &methods::Method) -> Option<&'static cairn_json::routes::Gat
     cairn_json::routes::ALL.iter().find(|route| route.method == method)
 }
 
-async fn over_grpc(daemon: &Daemon, method: &methods::Method, token: &str, framed: Vec<u8>) -> (u32, String) {
+async fn over_grpc(daemon: &Server, method: &methods::Method, token: &str, framed: Vec<u8>) -> (u32, String) {
     let mut headers = vec![("token", token.as_bytes())];
     headers.retain(|(_, token)| !token.is_empty());
     if method.kind != methods::MethodKind::Unary {
@@ -288,11 +289,11 @@ async fn over_grpc(daemon: &Daemon, method: &methods::Method, token: &str, frame
         headers.push(("grpc-timeout", b"250m"));
     }
     let body = http_body_util::Full::new(Bytes::from(framed));
-    let (code, text, response) = raw_response(&daemon.clients[0], method.path, &headers, body).await;
+    let (code, text, response) = raw_response(daemon.address(), method.path, &headers, body).await;
     if method.permission == MethodPermission::ReadEachWatcher { told_inside(&response) } else { (code, text) }
 }
 
-async fn over_json(daemon: &Daemon, method: &methods::Method, token: &str, framed: Vec<u8>) -> (u32, String) {
+async fn over_json(daemon: &Server, method: &methods::Method, token: &str, framed: Vec<u8>) -> (u32, String) {
     let route = route_of(method).expect("a route");
     let body = cairn_json::JsonPrinter::unary(route.request).push(&framed).expect("a frame");
     let headers = Vec::from_iter((!token.is_empty()).then_some(("authorization", token)));
@@ -314,11 +315,11 @@ struct Cells {
 /// Tries each method as each caller. `call` returns the code and the text of the answer.
 fn check_matrix(
     tried: &[&methods::Method],
-    call: impl AsyncFn(&Daemon, &methods::Method, &str, Vec<u8>) -> (u32, String),
+    call: impl AsyncFn(&Server, &methods::Method, &str, Vec<u8>) -> (u32, String),
 ) -> Cells {
     run(async {
         let ttl = format!("--auth-token-ttl={TTL_S}");
-        let daemon = Daemon::start(&[FLAGS, &[&ttl]].concat());
+        let daemon = start_daemon(&[FLAGS, &[&ttl]].concat()).await;
         let roles: [(&str, &[_]); 3] = [
             ("norole", &[]),
             ("other", &[(Type::Readwrite, "j", ""), (Type::Readwrite, "k\0", "l")]),
@@ -343,7 +344,7 @@ fn check_matrix(
         let bad = [("nobody", String::new()), ("garbage", "garbage.1".into()), ("ended", ended)];
         users.tokens.extend(bad.into_iter().chain([("expired", expired)]));
 
-        let (mut kv, mut lease) = (daemon.kv().await, daemon.lease().await);
+        let (mut kv, mut lease) = (daemon.client().await.kv, daemon.client().await.lease);
         let (mut refused, mut allowed) = (0, 0);
         // Once authentication is off, all calls are allowed. So the method that turns it off comes last.
         let last = |method: &&methods::Method| method.name() == "AuthDisable";
@@ -399,9 +400,9 @@ fn check_matrix(
 #[test]
 fn a_request_is_judged_by_quota_and_shape_before_its_sender_is() {
     run(async {
-        let daemon = Daemon::start(&["--bcrypt-cost=4", "--quota-backend-bytes=10000000"]);
+        let daemon = start_daemon(&["--bcrypt-cost=4", "--quota-backend-bytes=10000000"]).await;
         let _users = Users::of(&daemon, &[]).await;
-        let mut kv = daemon.kv().await;
+        let mut kv = daemon.client().await.kv;
         let error = kv.put(put("", "v")).await.expect_err("no key");
         assert_eq!(error.message(), errors::EMPTY_KEY.text);
         let error = kv.range(get("")).await.expect_err("no key");
@@ -418,9 +419,9 @@ fn a_request_is_judged_by_quota_and_shape_before_its_sender_is() {
             kv.txn(with_token("garbage.1", pb::TxnRequest::default())).await.expect_err("a false token");
         assert_eq!(error.message(), errors::INVALID_AUTH_TOKEN.text);
 
-        let tight = Daemon::start(&["--bcrypt-cost=4", "--quota-backend-bytes=1"]);
+        let tight = start_daemon(&["--bcrypt-cost=4", "--quota-backend-bytes=1"]).await;
         let _users = Users::of(&tight, &[]).await;
-        let mut kv = tight.kv().await;
+        let mut kv = tight.client().await.kv;
         for key in ["", "k"] {
             let error = kv.put(put(key, "v")).await.expect_err("no room");
             assert_eq!(error.message(), errors::NO_SPACE.text, "{key:?}");
@@ -433,9 +434,9 @@ fn a_request_is_judged_by_quota_and_shape_before_its_sender_is() {
 #[test]
 fn alarms_are_changed_by_root_alone() {
     run(async {
-        let daemon = Daemon::start(FLAGS);
+        let daemon = start_daemon(FLAGS).await;
         let users = Users::of(&daemon, &[("alice", &[(Type::Readwrite, "\0", "\0")])]).await;
-        let mut maintenance = daemon.maintenance().await;
+        let mut maintenance = daemon.client().await.maintenance;
         for (user, action, may) in
             [("alice", 0, true), ("alice", 1, false), ("alice", 2, false), ("root", 2, true)]
         {
@@ -453,7 +454,7 @@ fn alarms_are_changed_by_root_alone() {
 #[test]
 fn a_watch_is_refused_inside_its_stream_which_goes_on() {
     run(async {
-        let daemon = Daemon::start(FLAGS);
+        let daemon = start_daemon(FLAGS).await;
         let mut users =
             Users::of(&daemon, &[("alice", &[(Type::Read, "k", ""), (Type::Read, "m", "n")])]).await;
         users.tokens.extend([("nobody", String::new()), ("garbage", "garbage.1".into())]);
@@ -472,7 +473,7 @@ fn a_watch_is_refused_inside_its_stream_which_goes_on() {
         for (user, key, end, reason) in cases {
             let requests = tokio_stream(vec![watch(key, end), watch(key, end)]);
             let request = with_token(&users.tokens[user], requests);
-            let mut stream = daemon.watch().await.watch(request).await.expect("a stream").into_inner();
+            let mut stream = daemon.client().await.watch.watch(request).await.expect("a stream").into_inner();
             for turn in 0..2 {
                 let response = stream.message().await.expect("it goes on").expect("an answer");
                 assert!(response.created, "{user} [{key:?}, {end:?})");
@@ -494,9 +495,9 @@ fn tokio_stream<T: Send + 'static>(items: Vec<T>) -> impl futures_util::Stream<I
 #[test]
 fn a_watch_and_a_keep_alive_end_with_the_right_that_they_were_begun_under() {
     run(async {
-        let daemon = Daemon::start(FLAGS);
+        let daemon = start_daemon(FLAGS).await;
         let mut users = Users::of(&daemon, &[("alice", &[(Type::Readwrite, "k", "l")])]).await;
-        let (mut kv, mut lease) = (daemon.kv().await, daemon.lease().await);
+        let (mut kv, mut lease) = (daemon.client().await.kv, daemon.client().await.lease);
         lease
             .lease_grant(users.as_root(pb::LeaseGrantRequest { ttl: 100, id: LEASE }))
             .await
@@ -506,8 +507,8 @@ fn a_watch_and_a_keep_alive_end_with_the_right_that_they_were_begun_under() {
         let request =
             with_token(&users.tokens["alice"], tokio_stream(vec![watch("k", ""), watch("k1", "k2")]));
         let of_root = users.as_root(tokio_stream(vec![watch("k", "")]));
-        let mut watch = daemon.watch().await.watch(request).await.expect("a stream").into_inner();
-        let mut of_root = daemon.watch().await.watch(of_root).await.expect("a stream").into_inner();
+        let mut watch = daemon.client().await.watch.watch(request).await.expect("a stream").into_inner();
+        let mut of_root = daemon.client().await.watch.watch(of_root).await.expect("a stream").into_inner();
         for stream in [&mut watch, &mut of_root] {
             assert!(stream.message().await.expect("it goes on").expect("an answer").created);
         }
@@ -544,14 +545,14 @@ fn a_watch_and_a_keep_alive_end_with_the_right_that_they_were_begun_under() {
 #[test]
 fn a_watch_outlives_its_right_where_etcds_way_is_asked_for() {
     run(async {
-        let daemon = Daemon::start(&["--bcrypt-cost=4", "--auth-revoke-watches=false"]);
+        let daemon = start_daemon(&["--bcrypt-cost=4", "--auth-revoke-watches=false"]).await;
         let mut users = Users::of(&daemon, &[("alice", &[(Type::Read, "k", "")])]).await;
         let request = with_token(&users.tokens["alice"], tokio_stream(vec![watch("k", "")]));
-        let mut watch = daemon.watch().await.watch(request).await.expect("a stream").into_inner();
+        let mut watch = daemon.client().await.watch.watch(request).await.expect("a stream").into_inner();
         assert!(watch.message().await.expect("it goes on").expect("an answer").created);
         let delete = users.as_root(pb::AuthUserDeleteRequest { name: "alice".into() });
         users.auth.user_delete(delete).await.expect("deleted");
-        daemon.kv().await.put(users.as_root(put("k", "v"))).await.expect("put");
+        daemon.client().await.kv.put(users.as_root(put("k", "v"))).await.expect("put");
         assert_eq!(watch.message().await.expect("it goes on").expect("an event").events.len(), 1);
     });
 }
@@ -559,9 +560,9 @@ fn a_watch_outlives_its_right_where_etcds_way_is_asked_for() {
 #[test]
 fn a_watch_of_nobody_ends_when_authentication_is_switched_on() {
     run(async {
-        let daemon = Daemon::start(FLAGS);
+        let daemon = start_daemon(FLAGS).await;
         let request = tokio_stream(vec![watch("k", "")]);
-        let mut watch = daemon.watch().await.watch(request).await.expect("a stream").into_inner();
+        let mut watch = daemon.client().await.watch.watch(request).await.expect("a stream").into_inner();
         assert!(watch.message().await.expect("it goes on").expect("an answer").created);
         let _users = Users::of(&daemon, &[]).await;
         let end = watch.message().await.expect("it goes on").expect("an answer");
@@ -574,9 +575,9 @@ fn a_watch_of_nobody_ends_when_authentication_is_switched_on() {
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn a_token_that_is_not_used_ends_and_one_that_is_lives() {
     run(async {
-        let daemon = Daemon::start(&["--bcrypt-cost=4", "--auth-token-ttl=1"]);
+        let daemon = start_daemon(&["--bcrypt-cost=4", "--auth-token-ttl=1"]).await;
         let users = Users::of(&daemon, &[("alice", &[(Type::Read, "k", "")])]).await;
-        let mut kv = daemon.kv().await;
+        let mut kv = daemon.client().await.kv;
         let begin = std::time::Instant::now();
         // Longer than an unused token lives, with shorter pauses between the uses.
         while begin.elapsed() < Duration::from_millis(1500) {
@@ -598,13 +599,14 @@ fn a_token_that_is_not_used_ends_and_one_that_is_lives() {
 #[test]
 fn a_restart_keeps_users_and_forgets_tokens() {
     run(async {
-        let daemon = Daemon::start(FLAGS);
+        let mut daemon = start_daemon(FLAGS).await;
         let users = Users::of(&daemon, &[("alice", &[(Type::Readwrite, "k", "")])]).await;
-        let daemon = Daemon::start_in(daemon.stop(), FLAGS);
-        let mut kv = daemon.kv().await;
+        daemon.stop().await;
+        daemon.restart().await;
+        let mut kv = daemon.client().await.kv;
         let error = kv.put(with_token(&users.tokens["alice"], put("k", "v"))).await.expect_err("it ended");
         assert_eq!(error.message(), errors::INVALID_AUTH_TOKEN.text);
-        let mut again = Users { auth: AuthClient::new(daemon.channel().await), tokens: BTreeMap::new() };
+        let mut again = Users { auth: daemon.client().await.auth, tokens: BTreeMap::new() };
         again.log_in("alice").await.expect("logged in");
         kv.put(with_token(&again.tokens["alice"], put("k", "v"))).await.expect("put");
         let error =
@@ -621,8 +623,8 @@ fn a_restart_keeps_users_and_forgets_tokens() {
 #[test]
 fn logins_fail_in_etcds_words() {
     run(async {
-        let daemon = Daemon::start(&["--bcrypt-cost=4", "--auth-token="]);
-        let mut auth = AuthClient::new(daemon.channel().await);
+        let daemon = start_daemon(&["--bcrypt-cost=4", "--auth-token="]).await;
+        let mut auth = daemon.client().await.auth;
         for (name, no_password) in [("root", false), ("cert", true)] {
             let add = pb::AuthUserAddRequest {
                 name: name.into(),
@@ -665,7 +667,7 @@ fn the_wrong_passwords_of_one_user_do_not_hold_up_another_at_the_same_address() 
     const BURST: usize = 50;
     const QUEUED: usize = 100;
     run(async {
-        let daemon = Daemon::start(FLAGS);
+        let daemon = start_daemon(FLAGS).await;
         let mut users = Users::of(&daemon, &[("batch", &[])]).await;
         let mut outdated = tokio::task::JoinSet::new();
         for _ in 0..BURST + QUEUED {
@@ -686,7 +688,7 @@ fn the_wrong_passwords_of_one_user_do_not_hold_up_another_at_the_same_address() 
 #[test]
 fn failed_logins_leave_a_line_and_passwords_and_tokens_nothing() {
     run(async {
-        let mut daemon = Daemon::start(&["--bcrypt-cost=4", "--log-level=debug"]);
+        let mut daemon = start_daemon(&["--bcrypt-cost=4", "--log-level=debug"]).await;
         let mut users = Users::of(&daemon, &[("alice", &[(Type::Readwrite, "k", "")])]).await;
         users.token_of("alice", "a wrong password").await.expect_err("wrong");
         let change = users.as_root(pb::AuthUserChangePasswordRequest {
@@ -696,9 +698,9 @@ fn failed_logins_leave_a_line_and_passwords_and_tokens_nothing() {
         });
         users.auth.user_change_password(change).await.expect("changed");
         let token = users.token_of("alice", "a changed password").await.expect("logged in");
-        daemon.kv().await.put(with_token(&token, put("k", "v"))).await.expect("put");
-        daemon.wait_for("invalid authentication was requested");
-        let line = daemon.log.iter().find(|line| line["msg"] == "invalid authentication was requested");
+        daemon.client().await.kv.put(with_token(&token, put("k", "v"))).await.expect("put");
+        daemon.wait_for("invalid authentication was requested").await;
+        let line = daemon.lines().iter().find(|line| line["msg"] == "invalid authentication was requested");
         let line = line.expect("it was said");
         assert_eq!((&line["user"], &line["level"]), (&"alice".into(), &"warn".into()));
         assert_eq!(line["method"], "/etcdserverpb.Auth/Authenticate");
@@ -706,17 +708,16 @@ fn failed_logins_leave_a_line_and_passwords_and_tokens_nothing() {
         assert!(remote.starts_with("127.0.0.1:"), "{remote}");
 
         let metrics = page(&daemon, "/metrics").await;
-        daemon.signal(rustix::process::Signal::TERM);
-        daemon.wait();
+        daemon.stop().await;
         let letters = users.tokens.values().map(|token| &token[..16]).chain([&token[..16]]);
         let secrets: Vec<&str> =
             [PASSWORD, "a wrong password", "a changed password"].into_iter().chain(letters).collect();
-        assert_hidden(&daemon.everything(&[&metrics]), &secrets);
+        assert_hidden(&everything(&daemon, &[&metrics]), &secrets);
     });
 }
 
 /// Puts a key of one megabyte. Its message follows its headers after a long pause. Returns the code of the answer.
-async fn put_late(daemon: &Daemon, headers: &[(&str, &[u8])]) -> u32 {
+async fn put_late(daemon: &Server, headers: &[(&str, &[u8])]) -> u32 {
     let put = pb::PutRequest { key: "k".repeat(1 << 20).into(), ..Default::default() };
     let mut message = vec![0];
     message.extend_from_slice(&(put.encoded_len() as u32).to_be_bytes());
@@ -726,7 +727,7 @@ async fn put_late(daemon: &Daemon, headers: &[(&str, &[u8])]) -> u32 {
         Ok::<_, Infallible>(Frame::data(message.into()))
     });
     let body = StreamBody::new(Box::pin(late));
-    raw_body(&daemon.clients[0], "/etcdserverpb.KV/Put", headers, body).await.0
+    raw_body(daemon.address(), "/etcdserverpb.KV/Put", headers, body).await.0
 }
 
 /// Twice the time after which a call counts as slow.
@@ -737,7 +738,7 @@ const LATE: Duration = Duration::from_millis(600);
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn who_sends_late_is_not_slow_and_who_is_refused_leaves_no_key() {
     run(async {
-        let mut daemon = Daemon::start(&["--bcrypt-cost=4", "--log-level=debug"]);
+        let mut daemon = start_daemon(&["--bcrypt-cost=4", "--log-level=debug"]).await;
         let users = Users::of(&daemon, &[("alice", &[(Type::Readwrite, "k", "l")])]).await;
         let alice = [("token", users.tokens["alice"].as_bytes())];
         for (headers, code, content) in [
@@ -747,18 +748,18 @@ fn who_sends_late_is_not_slow_and_who_is_refused_leaves_no_key() {
         ] {
             daemon.read_all();
             assert_eq!(put_late(&daemon, headers).await, code);
-            daemon.wait_for_new("request stats", "response type", "/etcdserverpb.KV/Put");
-            let line = daemon.log.last().expect("just read");
+            daemon.wait_for_new("request stats", "response type", "/etcdserverpb.KV/Put").await;
+            let line = daemon.lines().last().expect("just read");
             assert_eq!(line["level"], "debug", "the server was fast: {line}");
             assert_eq!(line["request content"], content, "{code}");
         }
     });
 }
 
-async fn page(daemon: &Daemon, path: &str) -> String {
+async fn page(daemon: &Server, path: &str) -> String {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-    let mut stream = tokio::net::TcpStream::connect(&daemon.clients[0]).await.expect("it listens");
-    let request = format!("GET {path} HTTP/1.1\r\nhost: {}\r\nconnection: close\r\n\r\n", daemon.clients[0]);
+    let mut stream = tokio::net::TcpStream::connect(daemon.address()).await.expect("it listens");
+    let request = format!("GET {path} HTTP/1.1\r\nhost: {}\r\nconnection: close\r\n\r\n", daemon.address());
     stream.write_all(request.as_bytes()).await.expect("sent");
     let mut text = String::new();
     stream.read_to_string(&mut text).await.expect("answered");

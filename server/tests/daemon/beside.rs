@@ -16,10 +16,11 @@
 
 use crate::{
     frames::{DATA, END_HEADERS, HEADERS, PREFACE, SETTINGS, WINDOW_UPDATE, field, frame},
-    support::{Daemon, WAIT_MAX, run},
+    support::{WAIT_MAX, run},
 };
 use cairn_proto::etcdserverpb::{self as pb, kv_client::KvClient};
 use cairn_tests::request::with_token;
+use cairn_tests::server::Server;
 use std::{
     fs,
     sync::{
@@ -92,7 +93,7 @@ pub(crate) struct Beside<T> {
 /// times. From the result of a run on the daemon, `closes_after` returns after how many bytes the sink closes the
 /// connection.
 pub(crate) fn watch<T: Send>(
-    daemon: &Daemon,
+    daemon: &Server,
     span: Span,
     runs_min: usize,
     grpc_code: u32,
@@ -152,7 +153,7 @@ pub(crate) struct BesideScript<T> {
 /// Measures the client that has this token, alone and beside a script of requests. The script needs real answers, so it
 /// does not run on a sink.
 pub(crate) fn watch_script<T: Send>(
-    daemon: &Daemon,
+    daemon: &Server,
     token: &str,
     span: Span,
     script: impl AsyncFn(&str) -> T + Sync,
@@ -174,16 +175,16 @@ pub(crate) fn watch_script<T: Send>(
 /// of the server and the attacker.
 fn round<T: Send>(
     client: &Client,
-    daemon: &Daemon,
+    daemon: &Server,
     span: Span,
     runs_min: usize,
     attack: &(impl AsyncFn(&str) -> T + Sync),
 ) -> (Vec<T>, Duration, [Duration; 2]) {
     client.enter(Window::Alone);
     thread::sleep(span.window);
-    let before = cpu_of_process(daemon.pid_number());
+    let before = cpu_of_process(daemon);
     client.enter(Window::Attack);
-    let address = &daemon.clients[0];
+    let address = daemon.address();
     let (runs, length, attacker) = in_thread(async || {
         let (begin, mut runs) = (Instant::now(), Vec::new());
         while runs.len() < runs_min || begin.elapsed() < span.window {
@@ -192,7 +193,7 @@ fn round<T: Send>(
         (runs, begin.elapsed())
     });
     client.enter(Window::Between);
-    let server = cpu_of_process(daemon.pid_number()).saturating_sub(before);
+    let server = cpu_of_process(daemon).saturating_sub(before);
     thread::sleep(SETTLE);
     (runs, length, [server, attacker])
 }
@@ -221,8 +222,8 @@ fn cpu_of(schedstat: &str) -> Duration {
     Duration::from_nanos(text.split(' ').next().and_then(|ns| ns.parse().ok()).unwrap_or_default())
 }
 
-fn cpu_of_process(pid: u32) -> Duration {
-    let tasks = fs::read_dir(format!("/proc/{pid}/task")).expect("it runs");
+fn cpu_of_process(server: &Server) -> Duration {
+    let tasks = fs::read_dir(format!("/proc/{}/task", server.pid().as_raw_pid())).expect("it runs");
     tasks.map(|task| cpu_of(&task.expect("an entry").path().join("schedstat").to_string_lossy())).sum()
 }
 

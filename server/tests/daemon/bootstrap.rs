@@ -7,10 +7,11 @@
 use crate::{
     members::{MemberUrls, Members, run},
     membership::add,
-    support::{Daemon, run_to_end},
+    support::{idle_daemon, run_to_end, spawn_daemon},
 };
 use cairn_member::MemberId;
 use cairn_proto::etcdserverpb as pb;
+use cairn_tests::server::Server;
 use std::{
     io::{BufRead as _, BufReader, Write as _},
     net::TcpListener,
@@ -87,12 +88,12 @@ fn a_member_joins_only_a_cluster_whose_version_it_can_serve() {
             told.push(("/version", body));
         }
         *answers.lock().expect("no panic") = told;
-        let mut daemon = Daemon::spawn(tempfile::tempdir().expect("a directory"), &flags);
+        let mut daemon = spawn_daemon(&flags);
         if joins {
-            daemon.wait_for("serving peer traffic");
+            run(daemon.wait_for("serving peer traffic"));
         } else {
-            assert_eq!(daemon.wait().code(), Some(1), "{version} {downgrade}");
-            assert!(daemon.has_logged("incompatible with current running cluster"), "{:#?}", daemon.log);
+            assert_eq!(run(daemon.ended()).code(), Some(1), "{version} {downgrade}");
+            assert!(daemon.has_logged("incompatible with current running cluster"), "{:#?}", daemon.lines());
         }
     }
 }
@@ -119,8 +120,8 @@ fn a_member_joins_when_one_that_it_may_ask_has_applied_its_addition() {
     ];
     let flags = ["--name=new", "--initial-cluster-state=existing", &cluster, &peer[0], &peer[1]];
     let joins = || {
-        let mut daemon = Daemon::spawn(tempfile::tempdir().expect("a directory"), &flags);
-        daemon.wait_for("serving peer traffic");
+        let mut daemon = spawn_daemon(&flags);
+        run(daemon.wait_for("serving peer traffic"));
     };
     // The order of the questions is not known. So the test tries both: the outdated member first, and last.
     for ahead_at in [0, 1] {
@@ -137,8 +138,8 @@ fn a_member_joins_when_one_that_it_may_ask_has_applied_its_addition() {
     assert_eq!(ahead.lock().expect("no panic").len(), 2, "it was asked twice");
 }
 
-async fn ids(daemon: &Daemon) -> (u64, u64) {
-    let status = daemon.maintenance().await.status(pb::StatusRequest {}).await.expect("a status");
+async fn ids(daemon: &Server) -> (u64, u64) {
+    let status = daemon.client().await.maintenance.status(pb::StatusRequest {}).await.expect("a status");
     let header = status.into_inner().header.expect("a header");
     (header.cluster_id, header.member_id)
 }
@@ -150,14 +151,16 @@ fn a_member_that_has_data_is_who_it_was_whatever_it_is_told() {
         let url = "http://127.0.0.1:7380";
         let (urls, cluster) =
             (format!("--initial-advertise-peer-urls={url}"), format!("--initial-cluster=first={url}"));
-        let daemon = Daemon::start(&["--name=first", "--initial-cluster-token=one", &urls, &cluster]);
+        let mut daemon = idle_daemon(&[]);
+        daemon.begin_with(&["--name=first", "--initial-cluster-token=one", &urls, &cluster]);
+        daemon.begun().await;
         let (cluster_id, member_id) = ids(&daemon).await;
         assert_eq!(MemberId(member_id), MemberId::at_bootstrap(&[url], "one"));
         let put = pb::PutRequest { key: "k".into(), ..Default::default() };
-        daemon.kv().await.put(put).await.expect("written");
+        daemon.client().await.kv.put(put).await.expect("written");
 
         // Without data, each of these flags would be refused, or make another member.
-        let mut dir = daemon.stop();
+        daemon.stop().await;
         for flags in [
             &["--initial-cluster-token=two"][..],
             &["--initial-cluster-state=existing"],
@@ -165,15 +168,16 @@ fn a_member_that_has_data_is_who_it_was_whatever_it_is_told() {
             &["--initial-cluster=first=ftp://nowhere"],
             &["--initial-advertise-peer-urls=http://10.0.0.1:1"],
         ] {
-            let daemon = Daemon::start_in(dir, flags);
+            daemon.begin_with(flags);
+            daemon.begun().await;
             assert_eq!(ids(&daemon).await, (cluster_id, member_id), "{flags:?}");
             let get = pb::RangeRequest { key: "k".into(), ..Default::default() };
-            let read = daemon.kv().await.range(get).await.expect("read").into_inner();
+            let read = daemon.client().await.kv.range(get).await.expect("read").into_inner();
             assert_eq!(read.count, 1, "{flags:?}");
-            let list = daemon.cluster().await.member_list(pb::MemberListRequest::default()).await;
+            let list = daemon.client().await.cluster.member_list(pb::MemberListRequest::default()).await;
             let list = list.expect("a list").into_inner().members;
             assert_eq!(list[0].peer_urls, [url], "{flags:?}");
-            dir = daemon.stop();
+            daemon.stop().await;
         }
     });
 }
@@ -183,30 +187,28 @@ fn a_member_that_has_data_is_who_it_was_whatever_it_is_told() {
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn a_member_in_a_wrong_directory_is_named_and_one_that_began_by_mistake_joins() {
     run(async {
-        let mut members = Members::start(1, &["--strict-reconfig-check=false"]);
+        let mut members = Members::start(1, &["--strict-reconfig-check=false"]).await;
         let member_urls = MemberUrls::new("added");
         add(&members.urls(0), &member_urls, false).await;
         let new = members.join(member_urls.clone(), &[]);
-        let refused = |mut daemon: Daemon, what: &str| {
-            assert_eq!(daemon.wait().code(), Some(1));
-            assert!(daemon.has_logged(what), "{what}: {:#?}", daemon.log);
-            daemon.stop_ended()
+        let refused = async |daemon: &mut Server, what: &str| {
+            assert_eq!(daemon.ended().await.code(), Some(1));
+            assert!(daemon.has_logged(what), "{what}: {:#?}", daemon.lines());
         };
         let as_new = "--initial-cluster-state=new";
-        let dir = tempfile::tempdir().expect("a directory");
-        let dir = refused(
-            members.spawn_with(new, dir, &[as_new]),
-            "start it with --initial-cluster-state=existing",
-        );
+        refused(members.spawn(new, &[as_new]), "start it with --initial-cluster-state=existing").await;
         let own = format!("--initial-cluster=added={}", member_urls.peer);
-        let alone = members.spawn_with(new, dir, &[as_new, &own]).ready();
-        members.restart(new, alone.stop());
+        let alone = members.spawn(new, &[as_new, &own]);
+        alone.begun().await;
+        alone.stop().await;
+        members.restart(new).await;
         assert_eq!(members.list(0).await.len(), 2);
         assert_eq!(members.hashes().await.len(), 1, "it has what the first has");
 
-        drop(members.kill(0));
-        let dir = members.take(new).stop();
-        drop(refused(members.spawn(0, dir), "holds the data of member added"));
+        members.kill(0);
+        members.member(new).stop().await;
+        let wrong_dir = format!("--data-dir={}", members.member(new).data_dir().display());
+        refused(members.spawn(0, &[&wrong_dir]), "holds the data of member added").await;
     });
 }
 

@@ -2,7 +2,7 @@
 //! What clients that keep the rules see of the memory budget and of fair admission. `greedy` has those that do not.
 
 use crate::{
-    support::{Daemon, raw_call, run},
+    support::{raw_call, run, spawn_daemon, start_daemon},
     web::{metric, metric_becomes},
 };
 use cairn_proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
@@ -22,18 +22,17 @@ fn of_pool(name: &str, pool: &str) -> String {
 
 #[test]
 fn a_budget_that_is_too_small_stops_the_start() {
-    let mut daemon =
-        Daemon::spawn(tempfile::tempdir().expect("a directory"), &["--memory-budget-bytes=1MiB"]);
-    daemon.wait_for_line("the refusal", |line| line.to_string().contains("give at least 64MiB"));
-    assert_eq!(daemon.wait().code(), Some(1));
+    let mut daemon = spawn_daemon(&["--memory-budget-bytes=1MiB"]);
+    run(daemon.wait_for_line("the refusal", |line| line.to_string().contains("give at least 64MiB")));
+    assert_eq!(run(daemon.ended()).code(), Some(1));
 }
 
 /// The client sends on all streams in turn, so the requests that wait would fill the window of its connection.
 #[test]
 fn calls_far_beyond_the_share_of_their_connection_wait_and_are_all_served() {
     run(async {
-        let daemon = Daemon::start(&[LEAST_BUDGET]);
-        let kv = daemon.kv().await;
+        let daemon = start_daemon(&[LEAST_BUDGET]).await;
+        let kv = daemon.client().await.kv;
         let write = async |n: usize, prev_kv| {
             let mut kv = if n.is_multiple_of(50) {
                 kv.clone().send_compressed(CompressionEncoding::Gzip)
@@ -59,10 +58,10 @@ fn calls_far_beyond_the_share_of_their_connection_wait_and_are_all_served() {
 #[test]
 fn a_watcher_beyond_the_share_of_its_connection_is_refused_until_another_is_cancelled() {
     run(async {
-        let daemon = Daemon::start(&[LEAST_BUDGET]);
+        let daemon = start_daemon(&[LEAST_BUDGET]).await;
         let (requests, mut queue) = mpsc::unbounded_channel();
         let queue = futures_util::stream::poll_fn(move |context| queue.poll_recv(context));
-        let mut responses = daemon.watch().await.watch(queue).await.expect("a stream").into_inner();
+        let mut responses = daemon.client().await.watch.watch(queue).await.expect("a stream").into_inner();
         let mut send = async |request| {
             requests.send(pb::WatchRequest { request_union: Some(request) }).expect("open");
             responses.message().await.expect("the stream stays").expect("a response")
@@ -88,9 +87,9 @@ fn a_watcher_beyond_the_share_of_its_connection_is_refused_until_another_is_canc
 #[test]
 fn the_fields_of_a_request_are_counted_before_they_are_decoded() {
     run(async {
-        let daemon = Daemon::start(&[]);
+        let daemon = start_daemon(&[]).await;
         let request = pb::MemberAddRequest { peer_urls: vec![String::new(); 100_000], is_learner: false };
-        let response = raw_call(&daemon.clients[0], "/etcdserverpb.Cluster/MemberAdd", &[], &request).await;
+        let response = raw_call(daemon.address(), "/etcdserverpb.Cluster/MemberAdd", &[], &request).await;
         assert_eq!(response, (8, "etcdserver: request has more than 4096 fields".to_owned()));
     });
 }
@@ -109,9 +108,9 @@ fn a_small_write_passes_the_large_writes_of_its_own_connection() {
 fn a_small_write_passes_a_flood(shares_connection: bool) {
     const FLOOD: i64 = 300;
     run(async {
-        let daemon = Daemon::start(&["--election-timeout=30000"]);
-        let mut greedy = daemon.kv().await;
-        let mut modest = if shares_connection { greedy.clone() } else { daemon.kv().await };
+        let daemon = start_daemon(&["--election-timeout=30000"]).await;
+        let mut greedy = daemon.client().await.kv;
+        let mut modest = if shares_connection { greedy.clone() } else { daemon.client().await.kv };
         greedy.put(put("large", 1 << 20)).await.expect("put");
         let again =
             async |_| greedy.clone().put(pb::PutRequest { ignore_value: true, ..put("large", 0) }).await;

@@ -7,11 +7,12 @@
 use crate::{
     members::{MemberUrls, Members, run},
     restarts::{assert_asks_for_a_login, is_repeated},
-    support::{Daemon, raw_call, until},
+    support::{raw_call, start_daemon, until},
 };
 use bytes::Bytes;
 use cairn_proto::etcdserverpb::{self as pb, kv_client::KvClient};
 use cairn_tests::request::{put, with_token};
+use cairn_tests::server::Server;
 use futures_util::{StreamExt as _, stream};
 use rustix::process::Signal;
 use std::{
@@ -34,7 +35,7 @@ pub(crate) fn get(key: impl Into<Bytes>, serializable: bool) -> pb::RangeRequest
 #[test]
 fn three_members_are_one_store() {
     run(async {
-        let mut trio = Members::start(MEMBERS, &[]);
+        let mut trio = Members::start(MEMBERS, &[]).await;
         for i in 0..MEMBERS {
             let key = format!("k{i}");
             trio.urls(i).kv().await.put(put(key, "v")).await.expect("any member takes writes");
@@ -77,7 +78,7 @@ fn three_members_are_one_store() {
         assert_eq!(trio.leader().await, follower);
 
         // When a leader stops, it first hands its leadership over.
-        drop(trio.take(follower).stop());
+        trio.member(follower).stop().await;
         let next = trio.leader().await;
         assert_ne!(next, follower);
         trio.urls(next).kv().await.put(put("after", "v")).await.expect("two of three go on");
@@ -89,7 +90,7 @@ fn three_members_are_one_store() {
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn a_member_without_a_quorum_serves_what_it_has_and_nothing_that_it_would_have_to_ask_for() {
     run(async {
-        let mut trio = Members::start(MEMBERS, &[]);
+        let mut trio = Members::start(MEMBERS, &[]).await;
         let alone = (trio.leader().await + 1) % MEMBERS;
         let others = [(alone + 1) % MEMBERS, (alone + 2) % MEMBERS];
         let urls = trio.urls(alone);
@@ -158,23 +159,23 @@ fn a_member_that_starts_passes_over_most_of_its_wait_for_a_leader_once_another_i
     const FORWARD: &str = "initialized peer connections; fast-forwarding election ticks";
     run(async {
         let off: &[&str] = &["--initial-election-tick-advance=false"];
-        let mut trio = Members::start_each(MEMBERS, |i| if i == 2 { off } else { &[] });
-        let ticks = |daemon: &Daemon, message: &str| {
-            let line = daemon.log.iter().find(|line| line["msg"] == message).expect("it says so");
+        let mut trio = Members::start_each(MEMBERS, |i| if i == 2 { off } else { &[] }).await;
+        let ticks = |daemon: &Server, message: &str| {
+            let line = daemon.lines().iter().find(|line| line["msg"] == message).expect("it says so");
             line["forward-ticks"].as_u64()
         };
-        trio.member(0).wait_for(FORWARD);
+        trio.member(0).wait_for(FORWARD).await;
         assert_eq!(ticks(trio.member(0), FORWARD), Some(9));
-        trio.member(2).wait_for("skipping initial election tick advance");
+        trio.member(2).wait_for("skipping initial election tick advance").await;
         assert!(!trio.member(2).has_logged(FORWARD));
-        let dir = trio.kill(0);
-        trio.restart(0, dir);
-        trio.member(0).wait_for(FORWARD);
+        trio.kill(0);
+        trio.restart(0).await;
+        trio.member(0).wait_for(FORWARD).await;
         assert_eq!(ticks(trio.member(0), FORWARD), Some(8), "one that was there before");
 
-        let mut alone = Daemon::start(&[]);
+        let mut alone = start_daemon(&[]).await;
         let single = "started as single-node; fast-forwarding election ticks";
-        alone.wait_for(single);
+        alone.wait_for(single).await;
         assert_eq!(ticks(&alone, single), Some(9));
     });
 }
@@ -188,12 +189,13 @@ fn a_write_that_is_late_because_the_leader_is_gone_says_so() {
         let mut trio = Members::start(
             MEMBERS,
             &["--heartbeat-interval=400", "--election-timeout=4000", "--pre-vote=false"],
-        );
+        )
+        .await;
         let leader = trio.leader().await;
         let follower = trio.urls((leader + 1) % MEMBERS);
         let put = put("k", "v");
         trio.urls(leader).kv().await.put(put.clone()).await.expect("written");
-        drop(trio.kill(leader));
+        trio.kill(leader);
         let address = follower.client.strip_prefix("http://").expect("a URL");
         let lost = until(|| async {
             let late = [("grpc-timeout", "300m")];
@@ -261,7 +263,7 @@ async fn write(told: Arc<Told>, client: usize) {
 #[test]
 fn nothing_acknowledged_is_lost_while_each_member_is_killed_in_turn() {
     run(async {
-        let mut trio = Members::start(MEMBERS, &[]);
+        let mut trio = Members::start(MEMBERS, &[]).await;
         let told = Arc::new(Told::default());
         *told.all_urls.lock().expect("no panic") = (0..MEMBERS).map(|i| Some(trio.urls(i))).collect();
         let writers: Vec<_> = (0..4).map(|client| tokio::spawn(write(told.clone(), client))).collect();
@@ -270,11 +272,11 @@ fn nothing_acknowledged_is_lost_while_each_member_is_killed_in_turn() {
             let victim = if round % 2 == 0 { round / 2 } else { trio.leader().await };
             let before = told.puts.lock().expect("no panic").len();
             told.all_urls.lock().expect("no panic")[victim] = None;
-            let dir = tokio::task::block_in_place(|| trio.kill(victim));
+            trio.kill(victim);
             let went_on =
                 || async { (told.puts.lock().expect("no panic").len() > before + 20).then_some(()) };
             until(went_on).await;
-            tokio::task::block_in_place(|| trio.restart(victim, dir));
+            trio.restart(victim).await;
             told.all_urls.lock().expect("no panic")[victim] = Some(trio.urls(victim));
         }
         told.stop.store(true, Ordering::Relaxed);
@@ -304,12 +306,12 @@ fn nothing_acknowledged_is_lost_while_each_member_is_killed_in_turn() {
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn a_member_that_comes_back_with_an_empty_disk_is_refused() {
     run(async {
-        let mut trio = Members::start(MEMBERS, &[]);
-        drop(trio.kill(1));
-        let mut again = trio.spawn(1, tempfile::tempdir().expect("a directory"));
-        assert_eq!(again.wait().code(), Some(1));
-        assert!(again.has_logged("has already been bootstrapped"), "{:#?}", again.log);
-        drop(again.stop_ended());
+        let mut trio = Members::start(MEMBERS, &[]).await;
+        trio.kill(1);
+        std::fs::remove_dir_all(trio.member(1).data_dir()).expect("removed");
+        let again = trio.spawn(1, &[]);
+        assert_eq!(again.ended().await.code(), Some(1));
+        assert!(again.has_logged("has already been bootstrapped"), "{:#?}", again.lines());
     });
 }
 
@@ -375,13 +377,13 @@ pub(crate) async fn check_follows(trio: &mut Members, behind: usize, (key, revis
 #[test]
 fn a_member_that_was_down_for_too_long_is_sent_a_snapshot_and_starts_anew_from_it() {
     run(async {
-        let mut trio = Members::start(MEMBERS, &CATCH_UP);
+        let mut trio = Members::start(MEMBERS, &CATCH_UP).await;
         let leader = trio.leader().await;
         let (behind, other) = ((leader + 1) % MEMBERS, (leader + 2) % MEMBERS);
         close_to_strangers(&trio.urls(leader)).await;
-        let dir = tokio::task::block_in_place(|| trio.kill(behind));
+        trio.kill(behind);
         let last = write_past_the_log(&trio, &[leader, other]).await;
-        tokio::task::block_in_place(|| trio.restart(behind, dir));
+        trio.restart(behind).await;
         check_follows(&mut trio, behind, last).await;
         let mut timed = 0.0;
         for i in [leader, other] {
@@ -398,7 +400,7 @@ fn a_member_that_was_down_for_too_long_is_sent_a_snapshot_and_starts_anew_from_i
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn a_member_that_stood_still_is_sent_a_snapshot_while_it_serves() {
     run(async {
-        let mut trio = Members::start(MEMBERS, &CATCH_UP);
+        let mut trio = Members::start(MEMBERS, &CATCH_UP).await;
         let leader = trio.leader().await;
         let (behind, other) = ((leader + 1) % MEMBERS, (leader + 2) % MEMBERS);
         close_to_strangers(&trio.urls(leader)).await;
@@ -408,22 +410,20 @@ fn a_member_that_stood_still_is_sent_a_snapshot_while_it_serves() {
         trio.member(behind).signal(Signal::STOP);
         // Messages on their way to the member are lost when the others close their connections.
         let url = trio.urls(behind).peer;
-        tokio::task::block_in_place(|| {
-            for i in [leader, other] {
-                trio.member(i).read_all();
-                trio.member(i).wait_for_new("no connection to a peer", "url", &url);
-            }
-        });
+        for i in [leader, other] {
+            trio.member(i).read_all();
+            trio.member(i).wait_for_new("no connection to a peer", "url", &url).await;
+        }
         let last = write_past_the_log(&trio, &[leader, other]).await;
         trio.member(behind).signal(Signal::CONT);
-        tokio::task::block_in_place(|| trio.member(behind).wait_for("receiving database snapshot"));
+        trio.member(behind).wait_for("receiving database snapshot").await;
         // The member could not answer this write before its restart, so it must not propose it.
         let refused =
             kv.put(with_token(&token, put("meanwhile", "v"))).await.expect_err("the member is behind");
         let has_restarted =
             refused.code() == Code::Unauthenticated || std::error::Error::source(&refused).is_some();
         assert!(is_repeated(&refused) || has_restarted, "{refused:?}");
-        tokio::task::block_in_place(|| trio.member(behind).wait_for("starts anew from it"));
+        trio.member(behind).wait_for("starts anew from it").await;
         assert_asks_for_a_login(&urls, &token).await;
         let found = trio.urls(leader).kv().await.range(with_token(&token, get("meanwhile", false))).await;
         assert_eq!(found.expect("read").into_inner().count, 0);

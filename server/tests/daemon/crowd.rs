@@ -12,12 +12,13 @@ use crate::{
     beside::{self, BesideScript, KEY, Span, is_full},
     http,
     members::Members,
-    support::{Daemon, quiet_end, run, until},
+    support::{quiet_end, run, until},
 };
 use ::http::uri::PathAndQuery;
 use cairn_proto::{authpb::permission::Type, etcdserverpb as pb};
 use cairn_tests::process::anonymous_memory;
 use cairn_tests::request::{op, with_token};
+use cairn_tests::server::Server;
 use futures_util::{
     StreamExt as _,
     future::{join, join_all},
@@ -90,8 +91,8 @@ impl Sizes {
 }
 
 /// Fills the prefix.
-async fn fill(daemon: &Daemon, keys: usize) {
-    let mut kv = daemon.kv().await;
+async fn fill(daemon: &Server, keys: usize) {
+    let mut kv = daemon.client().await.kv;
     for first in (0..keys).step_by(PUTS) {
         let put = |n| pb::PutRequest {
             key: format!("{PREFIX}{n:06}").into(),
@@ -221,15 +222,15 @@ impl Script {
     }
 }
 
-async fn term(daemon: &Daemon, token: &str) -> u64 {
-    let status = daemon.maintenance().await.status(with_token(token, pb::StatusRequest {})).await;
+async fn term(daemon: &Server, token: &str) -> u64 {
+    let status = daemon.client().await.maintenance.status(with_token(token, pb::StatusRequest {})).await;
     status.expect("answered").into_inner().raft_term
 }
 
 /// Waits until the member has forgotten all watchers of the script.
-async fn wait_for_no_watchers(daemon: &Daemon) {
+async fn wait_for_no_watchers(daemon: &Server) {
     until(async || {
-        let page = http::get(&daemon.clients[0], "/metrics").await.body;
+        let page = http::get(daemon.address(), "/metrics").await.body;
         page.lines().any(|line| line == "etcd_debugging_mvcc_watcher_total 0").then_some(())
     })
     .await;
@@ -254,28 +255,30 @@ fn report(seen: &BesideScript<u64>) {
 fn the_worst_requests_of_a_reader_stop_neither_the_member_nor_its_other_clients() {
     let sizes = Sizes::of_run();
     // A member that is alone has no elections. The leader of three loses its lead if it is held up.
-    let mut members = Members::start(3, FLAGS);
-    let daemon = members.take(run(members.leader()));
+    let mut members = run(Members::start(3, FLAGS));
+    let leader = run(members.leader());
+    let daemon = &*members.member(leader);
     let (users, term_before) = run(async {
-        fill(&daemon, sizes.keys).await;
+        fill(daemon, sizes.keys).await;
         let reads = [(Type::Read, PREFIX, PREFIX_END)];
         let writes = [(Type::Readwrite, KEY, "")];
-        let users = Users::of(&daemon, &[("reader", &reads), ("writer", &writes)]).await;
-        let term = term(&daemon, &users.tokens["root"]).await;
+        let users = Users::of(daemon, &[("reader", &reads), ("writer", &writes)]).await;
+        let term = term(daemon, &users.tokens["root"]).await;
         (users, term)
     });
     let watchers = CATCHING_UP + sizes.closed;
     let script = Script { sizes, token: users.tokens["reader"].clone(), pid: daemon.pid() };
     let requests = async |address: &str| script.run(address).await;
-    let seen = beside::watch_script(&daemon, &users.tokens["writer"], Span::of_run(), requests);
+    let seen = beside::watch_script(daemon, &users.tokens["writer"], Span::of_run(), requests);
 
     run(async {
-        wait_for_no_watchers(&daemon).await;
-        assert_eq!(term(&daemon, &users.tokens["root"]).await, term_before, "there was an election");
+        wait_for_no_watchers(daemon).await;
+        assert_eq!(term(daemon, &users.tokens["root"]).await, term_before, "there was an election");
         let get = pb::RangeRequest { key: KEY.into(), ..Default::default() };
         let found = daemon
-            .kv()
+            .client()
             .await
+            .kv
             .range(with_token(&users.tokens["writer"], get))
             .await
             .expect("read")
@@ -292,5 +295,5 @@ fn the_worst_requests_of_a_reader_stop_neither_the_member_nor_its_other_clients(
     assert!(most <= allowed, "the member took {most} MiB");
     let bound = format!("{MEMBER_MIB_MAX} MiB for the member itself");
     assert!(SECURITY.contains(&bound), "SECURITY.md names another bound");
-    quiet_end(daemon);
+    run(quiet_end(members.member(leader)));
 }

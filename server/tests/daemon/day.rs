@@ -7,15 +7,15 @@
 use crate::{
     members::{MemberUrls, Members, run},
     membership::{add, remove},
-    support::{Daemon, until},
+    support::until,
 };
 use cairn_proto::etcdserverpb::{
     self as pb, AlarmType,
     alarm_request::AlarmAction::{self, Activate, Deactivate},
 };
 use cairn_tests::request::put;
+use cairn_tests::server::Server;
 use serde_json::Value;
-use tokio::task::block_in_place;
 
 /// A member reports a missing leader after ten election timeouts.
 const FLAGS: [&str; 3] =
@@ -30,22 +30,18 @@ fn only<'a>(log: &'a [Value], message: &str, field: &str, value: impl Into<Value
     found[0]
 }
 
-fn wait_for(daemon: &mut Daemon, message: &str, field: &str, value: impl Into<Value>) {
+async fn wait_for(daemon: &mut Server, message: &str, field: &str, value: impl Into<Value>) {
     let value = value.into();
-    block_in_place(|| daemon.wait_for_line(message, |line| line["msg"] == message && line[field] == value));
+    daemon.wait_for_line(message, |line| line["msg"] == message && line[field] == value).await;
 }
 
 /// Waits until the log has this many such lines about leaders.
-fn wait_for_leaders(daemon: &mut Daemon, says: &str, count: usize) {
-    let told = |daemon: &Daemon| {
-        let lines = daemon.log.iter().filter_map(|line| line["msg"].as_str());
-        lines.filter(|line| line.starts_with("raft.node: ") && line.contains(says)).count()
-    };
-    block_in_place(|| while told(daemon) < count && daemon.read_line() {});
+async fn wait_for_leaders(daemon: &mut Server, says: &str, count: usize) {
+    daemon.wait_for_lines(says, |lines| count_of_leaders(lines, says) >= count).await;
 }
 
-fn count_of_leaders(daemon: &Daemon, says: &str) -> usize {
-    let lines = daemon.log.iter().filter_map(|line| line["msg"].as_str());
+fn count_of_leaders(lines: &[Value], says: &str) -> usize {
+    let lines = lines.iter().filter_map(|line| line["msg"].as_str());
     lines.filter(|line| line.starts_with("raft.node: ") && line.contains(says)).count()
 }
 
@@ -59,7 +55,7 @@ async fn alarm(urls: &MemberUrls, action: AlarmAction, member_id: u64) {
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn each_event_of_a_day_is_one_line_of_the_log() {
     run(async {
-        let mut members = Members::start(3, &FLAGS);
+        let mut members = Members::start(3, &FLAGS).await;
         let leader = members.leader().await;
         let (reader, other) = ((leader + 1) % 3, (leader + 2) % 3);
         let urls = members.urls(reader);
@@ -67,19 +63,15 @@ fn each_event_of_a_day_is_one_line_of_the_log() {
 
         // First the leader is killed, and then another member, so that the quorum is lost.
         members.member(reader).read_all();
-        let lost = count_of_leaders(members.member(reader), "lost leader");
-        let dirs = block_in_place(|| {
-            let first = members.kill(leader);
-            wait_for_leaders(members.member(reader), "lost leader", lost + 1);
-            let elected = count_of_leaders(members.member(reader), "elected leader");
-            wait_for_leaders(members.member(reader), "elected leader", elected + 1);
-            [(leader, first), (other, members.kill(other))]
-        });
-        block_in_place(|| members.member(reader).wait_for(LEADERLESS));
-        for (i, dir) in dirs {
-            let daemon = members.spawn(i, dir);
-            members.put_back(i, daemon);
-        }
+        let lost = count_of_leaders(members.member(reader).lines(), "lost leader");
+        members.kill(leader);
+        wait_for_leaders(members.member(reader), "lost leader", lost + 1).await;
+        let elected = count_of_leaders(members.member(reader).lines(), "elected leader");
+        wait_for_leaders(members.member(reader), "elected leader", elected + 1).await;
+        members.kill(other);
+        members.member(reader).wait_for(LEADERLESS).await;
+        members.member(leader).begin();
+        members.member(other).begin();
         members.leader().await;
 
         // An alarm, and a compaction.
@@ -97,12 +89,12 @@ fn each_event_of_a_day_is_one_line_of_the_log() {
 
         // A member is replaced by a new one, which begins as a learner.
         let gone = members.id(other).await;
-        drop(block_in_place(|| members.kill(other)));
+        members.kill(other);
         remove(&urls, gone).await;
         let new = MemberUrls::new("new");
         let id = add(&urls, &new, true).await.member.expect("the new one").id;
         let joined = members.join(new, &FLAGS.map(str::to_owned));
-        block_in_place(|| members.restart(joined, tempfile::tempdir().expect("a directory")));
+        members.restart(joined).await;
         let cluster = urls.cluster().await;
         until(|| {
             let mut cluster = cluster.clone();
@@ -113,9 +105,9 @@ fn each_event_of_a_day_is_one_line_of_the_log() {
         let id = format!("{id:x}");
         let peers = [0, 1, 2].map(|i| members.urls(i).peer);
         let daemon = members.member(reader);
-        wait_for(daemon, "promote member", "peer-id", &*id);
-        wait_for(daemon, "finished scheduled compaction", "compact-revision", revision);
-        let log = &daemon.log;
+        wait_for(daemon, "promote member", "peer-id", &*id).await;
+        wait_for(daemon, "finished scheduled compaction", "compact-revision", revision).await;
+        let log = daemon.lines();
         only(log, "alarm raised", "alarm", "NOSPACE");
         only(log, "alarm disarmed", "from", format!("{raised_by:x}"));
         let compacted = only(log, "finished scheduled compaction", "compact-revision", revision);

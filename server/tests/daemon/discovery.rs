@@ -6,9 +6,10 @@
 
 use crate::{
     members::{MemberUrls, run},
-    support::{Daemon, until},
+    support::{assert_hidden, everything, start_daemon, until},
 };
-use cairn_proto::etcdserverpb::{self as pb, auth_client::AuthClient};
+use cairn_proto::etcdserverpb as pb;
+use cairn_tests::server::Server;
 use std::{
     collections::BTreeMap,
     net::{SocketAddr, UdpSocket},
@@ -90,32 +91,18 @@ fn port(urls: &MemberUrls) -> u16 {
     urls.peer.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port")
 }
 
-fn flags(urls: &MemberUrls, more: &[String]) -> Vec<String> {
-    let mut flags = vec![
-        format!("--name={}", urls.name),
-        format!("--listen-peer-urls={}", urls.peer),
-        format!("--initial-advertise-peer-urls={}", urls.peer),
-        format!("--listen-client-urls={}", urls.client),
-        format!("--advertise-client-urls={}", urls.client),
-    ];
-    flags.extend_from_slice(more);
-    flags
-}
-
-fn spawn_in(dir: tempfile::TempDir, urls: &MemberUrls, more: &[String]) -> Daemon {
-    let flags = flags(urls, more);
-    Daemon::spawn(dir, &flags.iter().map(String::as_str).collect::<Vec<_>>())
-}
-
-fn spawn(urls: &MemberUrls, more: &[String]) -> Daemon {
-    spawn_in(tempfile::tempdir().expect("a directory"), urls, more)
+fn spawn(urls: &MemberUrls, more: &[String]) -> Server {
+    let mut daemon = urls.idle_member();
+    daemon.give(more.to_vec());
+    daemon.begin();
+    daemon
 }
 
 /// Waits until a member that cannot start ends, and checks its reason.
-fn refused(urls: &MemberUrls, more: &[String], reason: &str) {
+async fn refused(urls: &MemberUrls, more: &[String], reason: &str) {
     let mut daemon = spawn(urls, more);
-    assert_eq!(daemon.wait().code(), Some(1), "{:#?}", daemon.log);
-    assert!(daemon.has_logged(reason), "{reason}: {:#?}", daemon.log);
+    assert_eq!(daemon.ended().await.code(), Some(1), "{:#?}", daemon.lines());
+    assert!(daemon.has_logged(reason), "{reason}: {:#?}", daemon.lines());
 }
 
 /// Checks that these members form one cluster: all can read a put through one of them, and all list the same members.
@@ -151,29 +138,39 @@ fn members_find_each_other_by_dns() {
         let server = format!("--discovery-srv-server={}", dns.address);
         let of = |domain: &str| vec![format!("--discovery-srv={domain}"), server.clone()];
         let more = [of("cairn.test"), vec!["--discovery-srv-name=eu".to_owned()]].concat();
-        let spawned: Vec<Daemon> = all_urls.iter().map(|urls| spawn(urls, &more)).collect();
-        let mut daemons: Vec<Daemon> = spawned.into_iter().map(Daemon::ready).collect();
+        let mut daemons: Vec<Server> = all_urls.iter().map(|urls| spawn(urls, &more)).collect();
+        for daemon in &mut daemons {
+            daemon.begun().await;
+        }
         are_one(&all_urls, &["a", "b", "c"]).await;
         let found = format!("a=http://localhost:{}", port(&all_urls[0]));
-        assert!(daemons[0].log.iter().any(|line| line["node"] == found.as_str()), "{:#?}", daemons[0].log);
+        assert!(
+            daemons[0].lines().iter().any(|line| line["node"] == found.as_str()),
+            "{:#?}",
+            daemons[0].lines()
+        );
 
-        refused(&stranger, &more, "cannot find local etcd member \"stranger\" in SRV records");
-        refused(&stranger, &of("nowhere.test"), "DNS must have SRV records for the members' peer URLs");
-        refused(&stranger, &of("other.test"), "has scheme mismatch with expected peer http://127.0.0.1:");
+        refused(&stranger, &more, "cannot find local etcd member \"stranger\" in SRV records").await;
+        refused(&stranger, &of("nowhere.test"), "DNS must have SRV records for the members' peer URLs").await;
+        refused(&stranger, &of("other.test"), "has scheme mismatch with expected peer http://127.0.0.1:")
+            .await;
 
         // A member that has data does not ask.
         drop(dns);
-        let dir = daemons.remove(2).stop();
-        let mut again = spawn_in(dir, &all_urls[2], &more).ready();
-        again.wait_for("discovery token is ignored since cluster already initialized; valid logs are found");
+        let again = &mut daemons[2];
+        again.stop().await;
+        again.restart().await;
+        again
+            .wait_for("discovery token is ignored since cluster already initialized; valid logs are found")
+            .await;
         are_one(&all_urls, &["a", "b", "c"]).await;
     });
 }
 
-async fn register(registry: &Daemon, token: &str, size: &str) {
+async fn register(registry: &Server, token: &str, size: &str) {
     let key = format!("/_etcd/registry/{token}/_config/size");
     let put = pb::PutRequest { key: key.into(), value: size.to_owned().into(), ..Default::default() };
-    registry.kv().await.put(put).await.expect("put");
+    registry.client().await.kv.put(put).await.expect("put");
 }
 
 // rule: DI-1, DI-2, DI-3
@@ -181,7 +178,7 @@ async fn register(registry: &Daemon, token: &str, size: &str) {
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn members_find_each_other_by_a_register() {
     run(async {
-        let registry = Daemon::start(&[]);
+        let registry = start_daemon(&[]).await;
         register(&registry, "one", "3").await;
         register(&registry, "none", "0").await;
         // No server listens at the first endpoint, so it is skipped.
@@ -189,21 +186,22 @@ fn members_find_each_other_by_a_register() {
         let endpoints = format!("--discovery-endpoints={nobody},{}", registry.url());
         let of = |token: &str| vec![endpoints.clone(), format!("--discovery-token={token}")];
         let all_urls: Vec<MemberUrls> = ["a", "b", "c"].map(MemberUrls::new).into();
-        let mut waiting: Vec<Daemon> = all_urls[..2].iter().map(|urls| spawn(urls, &of("one"))).collect();
-        for daemon in &mut waiting {
-            daemon.wait_for("failed to talk to the discovery service");
-            daemon.wait_for("waiting for other members of the cluster at the discovery service");
+        let mut daemons: Vec<Server> = all_urls[..2].iter().map(|urls| spawn(urls, &of("one"))).collect();
+        for daemon in &mut daemons {
+            daemon.wait_for("failed to talk to the discovery service").await;
+            daemon.wait_for("waiting for other members of the cluster at the discovery service").await;
         }
-        let last = spawn(&all_urls[2], &of("one"));
-        waiting.push(last);
-        let mut daemons: Vec<Daemon> = waiting.into_iter().map(Daemon::ready).collect();
+        daemons.push(spawn(&all_urls[2], &of("one")));
+        for daemon in &mut daemons {
+            daemon.begun().await;
+        }
         are_one(&all_urls, &["a", "b", "c"]).await;
         let range = pb::RangeRequest {
             key: "/_etcd/registry/one/members/".into(),
             range_end: "/_etcd/registry/one/members0".into(),
             ..Default::default()
         };
-        let entries = registry.kv().await.range(range).await.expect("read").into_inner().kvs;
+        let entries = registry.client().await.kv.range(range).await.expect("read").into_inner().kvs;
         let mut values: Vec<String> =
             entries.iter().map(|kv| String::from_utf8_lossy(&kv.value).into_owned()).collect();
         values.sort();
@@ -212,13 +210,13 @@ fn members_find_each_other_by_a_register() {
         assert_eq!(values, expected);
 
         let late = MemberUrls::new("late");
-        refused(&late, &of("one"), "discovery: cluster is full");
-        refused(&late, &of("unknown"), "discovery: size key not found");
-        refused(&late, &of("none"), "discovery: size key is bad");
+        refused(&late, &of("one"), "discovery: cluster is full").await;
+        refused(&late, &of("unknown"), "discovery: size key not found").await;
+        refused(&late, &of("none"), "discovery: size key is bad").await;
 
         drop(registry);
-        let dir = daemons.remove(0).stop();
-        let _again = spawn_in(dir, &all_urls[0], &of("one")).ready();
+        daemons[0].stop().await;
+        daemons[0].restart().await;
         are_one(&all_urls, &["a", "b", "c"]).await;
     });
 }
@@ -227,9 +225,9 @@ fn members_find_each_other_by_a_register() {
 #[test]
 fn a_register_may_want_to_know_who_asks() {
     run(async {
-        let registry = Daemon::start(&["--bcrypt-cost=4"]);
+        let registry = start_daemon(&["--bcrypt-cost=4"]).await;
         register(&registry, "t", "1").await;
-        let mut auth = AuthClient::new(registry.channel().await);
+        let mut auth = registry.client().await.auth;
         let user = pb::AuthUserAddRequest {
             name: "root".into(),
             password: "a long password".into(),
@@ -249,11 +247,11 @@ fn a_register_may_want_to_know_who_asks() {
             ]
         };
         let mut wrong = spawn(&urls, &of("root:another one"));
-        wrong.wait_for("authentication failed, invalid user ID or password");
+        wrong.wait_for("authentication failed, invalid user ID or password").await;
         drop(wrong);
-        let daemon = spawn(&urls, &of("root:a long password")).ready();
+        let mut daemon = spawn(&urls, &of("root:a long password"));
+        daemon.begun().await;
         are_one(std::slice::from_ref(&urls), &["a"]).await;
-        let everything = daemon.everything(&[]);
-        crate::support::assert_hidden(&everything, &["a long password"]);
+        assert_hidden(&everything(&daemon, &[]), &["a long password"]);
     });
 }

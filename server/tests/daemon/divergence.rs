@@ -8,11 +8,11 @@
 use crate::{
     members::{MemberUrls, Members, run},
     membership::http_request,
-    support::Daemon,
 };
 use cairn_engine::{Db, Options};
 use cairn_mvcc::{PutOp, SCHEMA, Store};
 use cairn_proto::etcdserverpb::{self as pb, AlarmType};
+use cairn_tests::server::Server;
 use rustix::process::Signal;
 use std::{
     fmt::Debug,
@@ -90,8 +90,8 @@ pub(crate) async fn fold(urls: &MemberUrls) {
 }
 
 /// Puts a key into the store of a stopped member, as if it had applied one entry more than the others.
-fn change_alone(dir: &Path) {
-    let dir = dir.join("data").join("member");
+fn change_alone(data_dir: &Path) {
+    let dir = data_dir.join("member");
     let (db, recovered) =
         Db::open(&dir, SCHEMA, Options::default()).expect("the store of one that has ended");
     let mut store = Store::open(db.clone()).expect("it opens");
@@ -103,18 +103,17 @@ fn change_alone(dir: &Path) {
     db.confirm().expect("durable");
 }
 
-/// Three members: the leader, a normal follower, and the odd one. The odd one is stopped, and its store in `dir` has
-/// one key more.
+/// Three members: the leader, a normal follower, and the odd one. The odd one is stopped, and its store has one
+/// key more.
 struct Changed {
     trio: Members,
     leader: usize,
     other: usize,
     odd: usize,
-    dir: tempfile::TempDir,
 }
 
 async fn changed(flags: &[&str]) -> Changed {
-    let mut trio = Members::start(MEMBERS, flags);
+    let mut trio = Members::start(MEMBERS, flags).await;
     let leader = trio.leader().await;
     let (odd, other) = ((leader + 1) % MEMBERS, (leader + 2) % MEMBERS);
     for n in 0..5 {
@@ -122,9 +121,9 @@ async fn changed(flags: &[&str]) -> Changed {
     }
     assert_eq!(trio.hashes().await.len(), 1, "all have the same");
     fold(&trio.urls(odd)).await;
-    let dir = tokio::task::block_in_place(|| trio.kill(odd));
-    change_alone(dir.path());
-    Changed { trio, leader, other, odd, dir }
+    trio.kill(odd);
+    change_alone(&trio.member(odd).data_dir());
+    Changed { trio, leader, other, odd }
 }
 
 // rule: CO-4, CO-5, ALARM-6, AL-6
@@ -132,9 +131,9 @@ async fn changed(flags: &[&str]) -> Changed {
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn the_member_that_holds_something_else_is_named_after_a_compaction_and_writes_end() {
     run(async {
-        let Changed { mut trio, leader, odd, dir, .. } =
+        let Changed { mut trio, leader, odd, .. } =
             changed(&["--feature-gates=InitialCorruptCheck=false"]).await;
-        tokio::task::block_in_place(|| trio.restart(odd, dir));
+        trio.restart(odd).await;
         let id = trio.id(odd).await;
         let urls = trio.urls(leader);
         let revision = put_somehow(&urls, "after").await;
@@ -158,14 +157,14 @@ fn the_member_that_holds_something_else_is_named_after_a_compaction_and_writes_e
 }
 
 /// Waits until the member is refused. Fails early if it starts after all.
-pub(crate) fn wait_for_refusal(daemon: &mut Daemon) {
-    let began = Instant::now();
-    while !daemon.has_logged("found data inconsistency with peers") {
-        let starts = daemon.has_logged("ready to serve") || began.elapsed() > WAIT;
-        assert!(!starts, "it is not refused: {:#?}", daemon.log);
-        std::thread::sleep(POLL);
-        daemon.read_all();
-    }
+pub(crate) async fn wait_for_refusal(daemon: &mut Server) {
+    const REFUSAL: &str = "found data inconsistency with peers";
+    let is_decision = |line: &serde_json::Value| {
+        let text = line.to_string();
+        text.contains(REFUSAL) || text.contains("ready to serve")
+    };
+    let decided = tokio::time::timeout(WAIT, daemon.wait_for_line(REFUSAL, is_decision)).await;
+    assert!(decided.is_ok() && daemon.has_logged(REFUSAL), "it is not refused: {:#?}", daemon.lines());
 }
 
 // rule: CO-1
@@ -173,15 +172,15 @@ pub(crate) fn wait_for_refusal(daemon: &mut Daemon) {
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn a_member_that_holds_something_else_than_most_does_not_start() {
     run(async {
-        let Changed { mut trio, leader, other, odd, dir } = changed(&[]).await;
+        let Changed { mut trio, leader, other, odd } = changed(&[]).await;
         for n in 0..3 {
             put_somehow(&trio.urls(leader), &format!("more{n}")).await;
         }
         fold(&trio.urls(other)).await;
-        let mut refused = trio.spawn(odd, dir);
-        wait_for_refusal(&mut refused);
-        assert_eq!(refused.wait().code(), Some(6), "{:#?}", refused.log);
-        let fatal: Vec<_> = refused.log.iter().filter(|line| line["level"] == "fatal").collect();
+        let refused = trio.spawn(odd, &[]);
+        wait_for_refusal(refused).await;
+        assert_eq!(refused.ended().await.code(), Some(6), "{:#?}", refused.lines());
+        let fatal: Vec<_> = refused.lines().iter().filter(|line| line["level"] == "fatal").collect();
         assert_eq!(fatal.len(), 1, "{fatal:#?}");
         let text = fatal[0]["error"].as_str().unwrap_or_default();
         assert!(text.contains("found data inconsistency with peers"), "{text}");
@@ -189,36 +188,32 @@ fn a_member_that_holds_something_else_than_most_does_not_start() {
         // If such a member may start, members that agree with the majority can still start after it. Only the strict
         // setting refuses them.
         let lenient = ["--feature-gates=InitialCorruptCheck=false"];
-        let daemon = trio.spawn_with(odd, refused.stop_ended(), &lenient);
-        trio.put_back(odd, tokio::task::block_in_place(|| daemon.ready()));
-        let dir = tokio::task::block_in_place(|| trio.kill(other));
+        trio.spawn(odd, &lenient).begun().await;
+        trio.kill(other);
         let strict = ["--feature-gates=InitialCorruptCheck=true"];
-        let mut refused = trio.spawn_with(other, dir, &strict);
-        wait_for_refusal(&mut refused);
-        assert_eq!(refused.wait().code(), Some(6), "{:#?}", refused.log);
-        tokio::task::block_in_place(|| trio.restart(other, refused.stop_ended()));
+        let refused = trio.spawn(other, &strict);
+        wait_for_refusal(refused).await;
+        assert_eq!(refused.ended().await.code(), Some(6), "{:#?}", refused.lines());
+        trio.restart(other).await;
         assert!(trio.member(other).has_logged("this one is not known to be wrong"));
     });
 }
 
 /// Reads a member's log until it has this message with this field, or the time is over.
-fn wait_for_field(
-    daemon: &mut Daemon,
+async fn wait_for_field(
+    daemon: &mut Server,
     message: &str,
     field: &str,
     value: serde_json::Value,
     wait: Duration,
 ) -> bool {
-    let begin = Instant::now();
-    while begin.elapsed() < wait {
-        let from = daemon.log.len();
-        daemon.read_all();
-        if daemon.log[from..].iter().any(|line| line["msg"] == message && line[field] == value) {
-            return true;
-        }
-        std::thread::sleep(POLL);
-    }
-    false
+    let is_wanted = |line: &serde_json::Value| line["msg"] == message && line[field] == value;
+    let read = daemon.lines().len();
+    let waiting = daemon.wait_for_lines(message, |lines| lines[read..].iter().any(is_wanted));
+    let is_found = tokio::time::timeout(wait, waiting).await.is_ok();
+    // The next wait must not be satisfied by a line that was written before this one ended.
+    daemon.read_all();
+    is_found
 }
 
 // rule: R31 of cases.tsv, CO-3, CO-4, HASH-17
@@ -228,16 +223,15 @@ fn compactions_lagging_and_restarted_members_raise_no_alarm() {
     const ROUNDS: usize = 4;
     run(async {
         let mut trio =
-            Members::start(MEMBERS, &["--corrupt-check-time=1ms", "--compact-hash-check-time=500ms"]);
+            Members::start(MEMBERS, &["--corrupt-check-time=1ms", "--compact-hash-check-time=500ms"]).await;
         for round in 0..ROUNDS {
             let leader = trio.leader().await;
             let behind = (leader + 1) % MEMBERS;
-            let mut dir = None;
             // In turn, one member is paused, or the leader is killed.
             if round % 2 == 0 {
                 trio.member(behind).signal(Signal::STOP);
             } else {
-                dir = Some(tokio::task::block_in_place(|| trio.kill(leader)));
+                trio.kill(leader);
             }
             let urls = trio.urls(if round % 2 == 0 { leader } else { behind });
             for n in 0..30 {
@@ -247,9 +241,10 @@ fn compactions_lagging_and_restarted_members_raise_no_alarm() {
                     compact(&urls, revision).await.ok();
                 }
             }
-            match dir {
-                Some(dir) => tokio::task::block_in_place(|| trio.restart(leader, dir)),
-                None => trio.member(behind).signal(Signal::CONT),
+            if round % 2 == 0 {
+                trio.member(behind).signal(Signal::CONT);
+            } else {
+                trio.restart(leader).await;
             }
         }
         assert_eq!(trio.hashes().await.len(), 1, "all have the same");
@@ -262,19 +257,15 @@ fn compactions_lagging_and_restarted_members_raise_no_alarm() {
             let revision = put_somehow(&urls, "last").await;
             compact(&urls, revision).await.expect("compacted");
             let wait = Duration::from_secs(4);
-            let said = tokio::task::block_in_place(|| {
-                let message = "finished compaction hash check";
-                wait_for_field(trio.member(leader), message, "revision", revision.into(), wait)
-            });
-            if said {
+            let message = "finished compaction hash check";
+            if wait_for_field(trio.member(leader), message, "revision", revision.into(), wait).await {
                 break;
             }
-            assert!(begin.elapsed() < WAIT, "no compaction was compared: {:#?}", trio.member(leader).log);
+            assert!(begin.elapsed() < WAIT, "no compaction was compared: {:#?}", trio.member(leader).lines());
         }
-        let whole = tokio::task::block_in_place(|| {
-            wait_for_field(trio.member(leader), "finished peer corruption check", "equal", true.into(), WAIT)
-        });
-        assert!(whole, "no stores were compared: {:#?}", trio.member(leader).log);
+        let message = "finished peer corruption check";
+        let whole = wait_for_field(trio.member(leader), message, "equal", true.into(), WAIT).await;
+        assert!(whole, "no stores were compared: {:#?}", trio.member(leader).lines());
         assert_eq!(alarms(&urls).await, []);
         for i in 0..MEMBERS {
             trio.member(i).read_all();

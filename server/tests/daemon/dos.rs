@@ -16,12 +16,13 @@ use crate::{
         CONTINUATION, DATA, END_HEADERS, HEADERS, PING, PREFACE, RST_STREAM, SETTINGS, WINDOW_UPDATE, call,
         field, frame,
     },
-    support::{Daemon, quiet_end, run, until},
+    support::{quiet_end, run, start_daemon, until},
 };
 use bytes::Bytes;
 use cairn_proto::etcdserverpb as pb;
 use cairn_tests::process::anonymous_memory;
 use cairn_tests::request::framed;
+use cairn_tests::server::Server;
 use http_body_util::{BodyExt as _, Full};
 use hyper::client::conn::http2::SendRequest;
 use prost::Message as _;
@@ -164,9 +165,9 @@ impl Attack {
 
 /// Returns the daemon's resident memory that no file backs. Makes a checkpoint first, because the puts of the client
 /// that runs during the attacks wait in memory for the next one.
-async fn memory(daemon: &Daemon) -> u64 {
+async fn memory(daemon: &Server) -> u64 {
     // Only the first checkpoint matters. On an idle member, the later ones may only come after some time.
-    let mut maintenance = daemon.maintenance().await;
+    let mut maintenance = daemon.client().await.maintenance;
     let defragmented = maintenance.defragment(pb::DefragmentRequest {});
     if let Ok(response) = tokio::time::timeout(CHECKPOINT, defragmented).await {
         response.expect("it makes a checkpoint");
@@ -175,7 +176,7 @@ async fn memory(daemon: &Daemon) -> u64 {
 }
 
 /// Returns the memory of a daemon that serves only the client, for as long as an attack takes.
-fn memory_of_calm(daemon: &Daemon) -> u64 {
+fn memory_of_calm(daemon: &Server) -> u64 {
     let nothing = async |_: &str| tokio::time::sleep(SILENCE).await;
     beside::watch(daemon, Span::of_run(), 1, 0, nothing, |()| usize::MAX);
     run(memory(daemon))
@@ -189,7 +190,7 @@ fn figure(name: &str, value: f64, most: f64) {
 
 /// Runs one attack next to the client, and checks the daemon against the limits.
 fn attack<T: Send>(
-    daemon: &Daemon,
+    daemon: &Server,
     name: &str,
     before: u64,
     runs_min: usize,
@@ -201,7 +202,7 @@ fn attack<T: Send>(
     let begin = Instant::now();
     run(async {
         let put = pb::PutRequest { key: "after".into(), ..Default::default() };
-        daemon.kv().await.put(put).await.expect("it recovers");
+        daemon.client().await.kv.put(put).await.expect("it recovers");
     });
     let recovery = begin.elapsed();
     assert!(recovery < HANGS, "{name}: {recovery:?} until others were served again");
@@ -231,7 +232,7 @@ fn attack<T: Send>(
 #[test]
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn floods_of_frames_end_their_connection_and_nobody_elses() {
-    let daemon = Daemon::start(&[]);
+    let mut daemon = run(start_daemon(&[]));
     let before = memory_of_calm(&daemon);
     for flood in ATTACKS {
         let steps = if flood.ends { 200_000 } else { 1_000 };
@@ -244,7 +245,7 @@ fn floods_of_frames_end_their_connection_and_nobody_elses() {
     }
     println!("score: dos-floods {} >=7 ok", ATTACKS.len());
     assert!(ATTACKS.len() >= 7);
-    quiet_end(daemon);
+    run(quiet_end(&mut daemon));
 }
 
 /// How many connections of each kind are held open.
@@ -261,7 +262,7 @@ fn connections_that_say_little_hold_up_nobody() {
         ("slow head", b"GET /health HTTP/1.1\r\nHost: localhost\r\nX-A: "),
         ("slow body", &begun),
     ];
-    let daemon = Daemon::start(&[]);
+    let mut daemon = run(start_daemon(&[]));
     let before = memory_of_calm(&daemon);
     let mut open = Vec::new();
     for (name, said) in kinds {
@@ -274,7 +275,7 @@ fn connections_that_say_little_hold_up_nobody() {
             });
             let connections: Vec<_> = connections.collect();
             tokio::time::sleep(SILENCE).await;
-            if address == daemon.clients[0] {
+            if address == daemon.address() {
                 // This closes the connections of the last run.
                 *held.lock().expect("one thread") = connections;
             }
@@ -284,7 +285,7 @@ fn connections_that_say_little_hold_up_nobody() {
     }
     println!("score: dos-silent-connections {} >=600 ok", open.len());
     assert!(open.len() >= 600);
-    quiet_end(daemon);
+    run(quiet_end(&mut daemon));
 }
 
 /// The least number of refused requests of each kind. For requests that are refused unread, it exceeds the number of
@@ -332,7 +333,7 @@ async fn flood(address: &str, path: &str, token: &str, body: &[u8], code: u32) -
 #[test]
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn requests_that_are_refused_hold_up_nobody() {
-    let daemon = Daemon::start(&["--bcrypt-cost=4"]);
+    let mut daemon = run(start_daemon(&["--bcrypt-cost=4"]));
     let put = pb::PutRequest { key: "k".into(), ..Default::default() }.encode_to_vec();
     let empty = pb::AuthRoleGrantPermissionRequest {
         name: "r".into(),
@@ -360,5 +361,5 @@ fn requests_that_are_refused_hold_up_nobody() {
     }
     println!("score: dos-refused-requests {refused} >={} ok", REFUSED_MIN * kinds.len());
     assert!(refused >= REFUSED_MIN * kinds.len());
-    quiet_end(daemon);
+    run(quiet_end(&mut daemon));
 }

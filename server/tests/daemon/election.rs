@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Tests the election service.
 
-use crate::support::{Daemon, run, until};
+use crate::support::{run, start_daemon, until};
 use cairn_proto::{
     etcdserverpb as pb,
     v3electionpb::{
@@ -9,24 +9,25 @@ use cairn_proto::{
         ResignRequest,
     },
 };
+use cairn_tests::server::Server;
 use tonic::{Code, Streaming};
 
-async fn grant(daemon: &Daemon, id: i64) -> i64 {
+async fn grant(daemon: &Server, id: i64) -> i64 {
     let request = pb::LeaseGrantRequest { ttl: 60, id };
-    daemon.lease().await.lease_grant(request).await.expect("granted").into_inner().id
+    daemon.client().await.lease.lease_grant(request).await.expect("granted").into_inner().id
 }
 
 fn candidate(lease: i64, value: &'static str) -> CampaignRequest {
     CampaignRequest { name: "e".into(), lease, value: value.into() }
 }
 
-async fn elected(daemon: &Daemon, lease: i64, value: &'static str) -> CampaignResponse {
-    daemon.election().await.campaign(candidate(lease, value)).await.expect("elected").into_inner()
+async fn elected(daemon: &Server, lease: i64, value: &'static str) -> CampaignResponse {
+    daemon.client().await.election.campaign(candidate(lease, value)).await.expect("elected").into_inner()
 }
 
-async fn key_exists(daemon: &Daemon, key: &'static str) -> bool {
+async fn key_exists(daemon: &Server, key: &'static str) -> bool {
     let range = pb::RangeRequest { key: key.into(), count_only: true, ..Default::default() };
-    daemon.kv().await.range(range).await.expect("read").into_inner().count == 1
+    daemon.client().await.kv.range(range).await.expect("read").into_inner().count == 1
 }
 
 fn revision(header: Option<pb::ResponseHeader>) -> i64 {
@@ -45,7 +46,7 @@ async fn observed(stream: &mut Streaming<LeaderResponse>) -> (String, i64) {
 #[test]
 fn a_candidate_leads_when_all_older_keys_are_gone() {
     run(async {
-        let daemon = Daemon::start(&[]);
+        let daemon = start_daemon(&[]).await;
         let first = elected(&daemon, grant(&daemon, 1).await, "one").await;
         let leader = first.leader.clone().expect("a key");
         assert_eq!((leader.name.clone(), leader.key.clone(), leader.lease), ("e".into(), "e/1".into(), 1));
@@ -56,11 +57,11 @@ fn a_candidate_leads_when_all_older_keys_are_gone() {
         assert_eq!(again.leader.expect("a key").rev, leader.rev);
         assert_eq!(revision(again.header), leader.rev);
         let lease = grant(&daemon, 2).await;
-        let mut client = daemon.election().await;
+        let mut client = daemon.client().await.election;
         let second = tokio::spawn(async move { client.campaign(candidate(lease, "two")).await });
         until(|| async { key_exists(&daemon, "e/2").await.then_some(()) }).await;
         assert!(!second.is_finished());
-        let mut election = daemon.election().await;
+        let mut election = daemon.client().await.election;
         let found = election.leader(LeaderRequest { name: "e".into() }).await.expect("a leader").into_inner();
         assert_eq!(found.kv.expect("a pair").value, "uno");
         election.resign(ResignRequest { leader: Some(leader) }).await.expect("resigned");
@@ -77,10 +78,10 @@ fn a_candidate_leads_when_all_older_keys_are_gone() {
 #[test]
 fn a_candidate_that_goes_away_leaves_no_key() {
     run(async {
-        let daemon = Daemon::start(&[]);
+        let daemon = start_daemon(&[]).await;
         elected(&daemon, grant(&daemon, 1).await, "one").await;
         let lease = grant(&daemon, 2).await;
-        let mut client = daemon.election().await;
+        let mut client = daemon.client().await.election;
         let gone = tokio::spawn(async move { client.campaign(candidate(lease, "two")).await });
         until(|| async { key_exists(&daemon, "e/2").await.then_some(()) }).await;
         gone.abort();
@@ -92,14 +93,26 @@ fn a_candidate_that_goes_away_leaves_no_key() {
 #[test]
 fn a_candidate_whose_key_went_is_not_told_that_it_leads() {
     run(async {
-        let daemon = Daemon::start(&[]);
+        let daemon = start_daemon(&[]).await;
         let first = elected(&daemon, grant(&daemon, 1).await, "one").await;
         let lease = grant(&daemon, 2).await;
-        let mut client = daemon.election().await;
+        let mut client = daemon.client().await.election;
         let second = tokio::spawn(async move { client.campaign(candidate(lease, "two")).await });
         until(|| async { key_exists(&daemon, "e/2").await.then_some(()) }).await;
-        daemon.lease().await.lease_revoke(pb::LeaseRevokeRequest { id: lease }).await.expect("revoked");
-        daemon.election().await.resign(ResignRequest { leader: first.leader }).await.expect("resigned");
+        daemon
+            .client()
+            .await
+            .lease
+            .lease_revoke(pb::LeaseRevokeRequest { id: lease })
+            .await
+            .expect("revoked");
+        daemon
+            .client()
+            .await
+            .election
+            .resign(ResignRequest { leader: first.leader })
+            .await
+            .expect("resigned");
         let error = second.await.expect("no panic").expect_err("its key is gone");
         assert_eq!((error.code(), error.message()), (Code::Unknown, "mutex: session is expired"));
     });
@@ -113,8 +126,8 @@ fn a_candidate_whose_key_went_is_not_told_that_it_leads() {
 #[test]
 fn only_the_leader_proclaims_and_anyone_may_resign_in_vain() {
     run(async {
-        let daemon = Daemon::start(&[]);
-        let mut election = daemon.election().await;
+        let daemon = start_daemon(&[]).await;
+        let mut election = daemon.client().await.election;
         let texts = |error: tonic::Status| (error.code(), error.message().to_owned());
         let unknown = |text: &str| (Code::Unknown, text.to_owned());
         let nobody = election.leader(LeaderRequest { name: "e".into() }).await.expect_err("nobody");
@@ -153,8 +166,8 @@ fn only_the_leader_proclaims_and_anyone_may_resign_in_vain() {
 #[test]
 fn observers_are_told_every_leader_and_every_value() {
     run(async {
-        let daemon = Daemon::start(&[]);
-        let mut election = daemon.election().await;
+        let daemon = start_daemon(&[]).await;
+        let mut election = daemon.client().await.election;
         let name = || LeaderRequest { name: "e".into() };
         let mut early = election.observe(name()).await.expect("nobody yet").into_inner();
         let leader = elected(&daemon, grant(&daemon, 1).await, "one").await.leader.expect("a key");

@@ -7,9 +7,10 @@
 use crate::{
     certs::Client,
     http,
-    support::{Daemon, run, run_to_end, until},
+    support::{idle_daemon, run, run_to_end, until},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use cairn_tests::server::{Listener, Server};
 use std::{fs, path::Path};
 use tempfile::TempDir;
 
@@ -32,11 +33,16 @@ fn directory(lines: &[&str]) -> TempDir {
     dir
 }
 
-fn start(dir: TempDir) -> Daemon {
+/// Returns a member that is not started yet, with the files that these commands make in its directory.
+fn member(lines: &[&str]) -> Server {
     let flags = "--listen-client-urls=https://127.0.0.1:0 --listen-metrics-urls=http://127.0.0.1:0 \
                  --cert-file=certs/m.pem --key-file=certs/m.key --trusted-ca-file=certs/ca.pem \
                  --client-cert-auth";
-    Daemon::start_in(dir, &flags.split(' ').collect::<Vec<_>>())
+    let daemon = idle_daemon(&flags.split(' ').collect::<Vec<_>>());
+    for line in lines {
+        cert(daemon.dir(), line);
+    }
+    daemon
 }
 
 /// Replaces a file by the content of others, in one step.
@@ -45,13 +51,14 @@ fn concatenate(dir: &Path, to: &str, from: &[&str]) {
     crate::certs::files(dir).put(to, parts.concat());
 }
 
-async fn enters(daemon: &Daemon, dir: &str, name: &str) -> bool {
-    Client::of_files(&daemon.path().join(dir), name).get(&daemon.clients[0], "/version", &[]).await.is_ok()
+async fn enters(daemon: &Server, dir: &str, name: &str) -> bool {
+    Client::of_files(&daemon.dir().join(dir), name).get(daemon.address(), "/version", &[]).await.is_ok()
 }
 
-async fn shows(daemon: &Daemon, sample: &str) {
+async fn shows(daemon: &Server, sample: &str) {
     let has_sample = |page: String| page.lines().any(|line| line == sample).then_some(());
-    until(|| async { has_sample(http::get(&daemon.metrics[0], "/metrics").await.body) }).await;
+    until(|| async { has_sample(http::get(daemon.addresses(Listener::Metrics)[0], "/metrics").await.body) })
+        .await;
 }
 
 const SERVER: &str = "issue server m --hosts=localhost";
@@ -59,43 +66,44 @@ const SERVER: &str = "issue server m --hosts=localhost";
 #[test]
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn the_end_of_an_authority_shows_in_a_metric_and_in_the_log_until_it_is_dropped() {
-    let mut daemon = start(directory(&["init", SERVER, "init --dir=old --name=old --days=2"]));
+    let mut daemon = member(&["init", SERVER, "init --dir=old --name=old --days=2"]);
+    run(daemon.restart());
     let days = |days| format!("cairn_tls_authority_expiry_days{{listeners=\"client\"}} {days}");
     run(async {
         shows(&daemon, &days(3650)).await;
-        concatenate(daemon.path(), "own.pem", &["certs/ca.pem"]);
-        concatenate(daemon.path(), "certs/ca.pem", &["own.pem", "old/ca.pem"]);
+        concatenate(daemon.dir(), "own.pem", &["certs/ca.pem"]);
+        concatenate(daemon.dir(), "certs/ca.pem", &["own.pem", "old/ca.pem"]);
         shows(&daemon, &days(2)).await;
-        concatenate(daemon.path(), "certs/ca.pem", &["own.pem"]);
+        concatenate(daemon.dir(), "certs/ca.pem", &["own.pem"]);
         shows(&daemon, &days(3650)).await;
         // An authority in the chain that the member shows counts too.
-        concatenate(daemon.path(), "certs/m.pem", &["certs/m.pem", "old/ca.pem"]);
+        concatenate(daemon.dir(), "certs/m.pem", &["certs/m.pem", "old/ca.pem"]);
         shows(&daemon, &days(2)).await;
     });
-    daemon.wait_for_line("the warning", |line| {
+    run(daemon.wait_for_line("the warning", |line| {
         line["msg"] == "an authority ends soon"
             && line["common-name"] == "old"
             && line["cert"] == "certs/ca.pem"
-    });
+    }));
 }
 
 #[test]
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn the_metrics_follow_renewed_certificates_of_the_member_and_of_a_client() {
     let short = format!("{SERVER} --days=3");
-    let mut daemon =
-        start(directory(&["init", &short, "issue client alice --days=5", "issue client bob --days=40"]));
+    let mut daemon = member(&["init", &short, "issue client alice --days=5", "issue client bob --days=40"]);
+    run(daemon.restart());
     run(async {
         for (own, client) in [(3, 5), (365, 40)] {
             shows(&daemon, &format!("cairn_tls_certificate_expiry_days{{listeners=\"client\"}} {own}")).await;
             assert!(enters(&daemon, "certs", "alice").await && enters(&daemon, "certs", "bob").await);
             shows(&daemon, &format!("cairn_tls_client_certificate_expiry_days {client}")).await;
-            cert(daemon.path(), "renew");
+            cert(daemon.dir(), "renew");
         }
     });
-    daemon.wait_for_line("the warning", |line| {
+    run(daemon.wait_for_line("the warning", |line| {
         line["msg"] == "a client's certificate ends soon" && line["common-name"] == "alice"
-    });
+    }));
 }
 
 #[test]
@@ -127,12 +135,12 @@ fn a_host_that_no_caller_can_match_is_refused_with_the_form_that_works() {
 // rule: TL-3
 #[test]
 fn a_crl_that_arrives_beside_the_trusted_ca_applies_without_a_flag() {
-    let dir = directory(&["init", SERVER, "issue client alice", "issue client bob"]);
-    fs::remove_file(dir.path().join("certs/ca.crl")).expect("removed");
-    let daemon = start(dir);
+    let mut daemon = member(&["init", SERVER, "issue client alice", "issue client bob"]);
+    fs::remove_file(daemon.dir().join("certs/ca.crl")).expect("removed");
+    run(daemon.restart());
     run(async {
         assert!(enters(&daemon, "certs", "alice").await);
-        cert(daemon.path(), "revoke alice");
+        cert(daemon.dir(), "revoke alice");
         assert!(!enters(&daemon, "certs", "alice").await);
         assert!(enters(&daemon, "certs", "bob").await);
     });
@@ -166,21 +174,21 @@ fn a_directory_of_a_member_takes_no_revocation_that_the_cluster_would_miss() {
 // rule: TL-3
 #[test]
 fn every_revocation_list_in_a_file_counts() {
-    let dir = directory(&["init", SERVER, "issue client alice", "issue client dan", "revoke alice"]);
+    let mut daemon = member(&["init", SERVER, "issue client alice", "issue client dan", "revoke alice"]);
     for line in ["init --name=second", "issue client bob", "issue client eve", "revoke bob"] {
-        cert(dir.path(), &format!("{line} --dir=new"));
+        cert(daemon.dir(), &format!("{line} --dir=new"));
     }
     for (name, from) in [("1", "certs/ca.crl"), ("2", "new/ca.crl")] {
-        let der = fs::read(dir.path().join(from)).expect("a list");
+        let der = fs::read(daemon.dir().join(from)).expect("a list");
         let pem =
             format!("a note\n-----BEGIN X509 CRL-----\n{}\n-----END X509 CRL-----\n", STANDARD.encode(&der));
         for (form, bytes) in [("der", &der[..]), ("pem", pem.as_bytes()), ("cut", &der[..der.len() / 2])] {
-            fs::write(dir.path().join(format!("{name}.{form}")), bytes).expect("written");
+            fs::write(daemon.dir().join(format!("{name}.{form}")), bytes).expect("written");
         }
     }
-    concatenate(dir.path(), "certs/ca.pem", &["certs/ca.pem", "new/ca.pem"]);
-    concatenate(dir.path(), "new/ca.pem", &["certs/ca.pem"]);
-    let mut daemon = start(dir);
+    concatenate(daemon.dir(), "certs/ca.pem", &["certs/ca.pem", "new/ca.pem"]);
+    concatenate(daemon.dir(), "new/ca.pem", &["certs/ca.pem"]);
+    run(daemon.restart());
     let accepted = async || {
         let mut names = Vec::new();
         for (dir, name) in [("certs", "alice"), ("new", "bob"), ("certs", "dan"), ("new", "eve")] {
@@ -190,15 +198,15 @@ fn every_revocation_list_in_a_file_counts() {
     };
     run(async {
         for lists in [["1.pem", "2.pem"], ["2.pem", "1.der"], ["2.der", "1.pem"], ["1.der", "2.der"]] {
-            concatenate(daemon.path(), "certs/ca.crl", &["1.der"]);
+            concatenate(daemon.dir(), "certs/ca.crl", &["1.der"]);
             assert_eq!(accepted().await, ["bob", "dan", "eve"]);
-            concatenate(daemon.path(), "certs/ca.crl", &lists);
+            concatenate(daemon.dir(), "certs/ca.crl", &lists);
             assert_eq!(accepted().await, ["dan", "eve"], "{lists:?}");
         }
-        cert(daemon.path(), "revoke dan");
+        cert(daemon.dir(), "revoke dan");
         assert_eq!(accepted().await, ["eve"], "the command keeps the list of the other authority");
-        concatenate(daemon.path(), "certs/ca.crl", &["1.der", "2.cut"]);
+        concatenate(daemon.dir(), "certs/ca.crl", &["1.der", "2.cut"]);
         assert_eq!(accepted().await, ["eve"], "a list that was cut is not passed over");
     });
-    daemon.wait_for("nor several whole lists");
+    run(daemon.wait_for("nor several whole lists"));
 }

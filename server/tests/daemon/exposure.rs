@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Tests that a mistake of an operator exposes neither a key nor the data.
 
-use crate::support::{Daemon, run, run_to_end};
+use crate::support::{run, run_to_end, start_daemon};
 use cairn_insight::{FactsRequest, diagnosis::Diagnosis, insight_client::InsightClient};
 use cairn_tests::request::with_token;
+use cairn_tests::server::Server;
 use std::fs;
 
 #[test]
@@ -39,9 +40,10 @@ fn no_error_has_a_part_of_a_key_that_has_lost_its_line_breaks() {
     }
 }
 
-async fn findings(daemon: &Daemon, token: &str) -> Vec<&'static str> {
-    let facts =
-        InsightClient::new(daemon.channel().await).facts(with_token(token, FactsRequest::default())).await;
+async fn findings(daemon: &Server, token: &str) -> Vec<&'static str> {
+    let facts = InsightClient::new(daemon.client().await.channel)
+        .facts(with_token(token, FactsRequest::default()))
+        .await;
     let diagnosis = Diagnosis::of(facts.expect("facts").get_ref());
     diagnosis.findings.iter().map(|finding| finding.id).filter(|id| id.ends_with("-port-open")).collect()
 }
@@ -60,10 +62,12 @@ fn certificates_that_no_listener_asks_for_stop_a_new_member_and_are_reported_for
         );
     }
 
-    let daemon = Daemon::start(&[]);
+    let mut daemon = run(start_daemon(&[]));
     assert_eq!(run(findings(&daemon, "")), [""; 0]);
-    let daemon = Daemon::start_in(daemon.stop(), &flags);
     run(async {
+        daemon.stop().await;
+        daemon.give(flags.map(str::to_owned));
+        daemon.restart().await;
         assert_eq!(findings(&daemon, "").await, ["client-port-open", "peer-port-open"]);
         let users = crate::auth::Users::of(&daemon, &[]).await;
         assert_eq!(findings(&daemon, &users.tokens["root"]).await, ["peer-port-open"]);

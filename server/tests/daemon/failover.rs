@@ -16,7 +16,7 @@ use cairn_proto::{errors, etcdserverpb as pb};
 use cairn_tests::request::put;
 use rustix::process::Signal;
 use std::{pin::pin, time::Duration};
-use tokio::{task::block_in_place, time::timeout};
+use tokio::time::timeout;
 
 const GO_CLIENT: &[(&str, &str)] = &[("user-agent", "app/1 grpc-go/1.83.2"), ("client-api-version", "3.7")];
 const REQUIRE_LEADER: (&str, &str) = ("hasleader", "true");
@@ -29,14 +29,14 @@ const RANGE: &str = "/etcdserverpb.KV/Range";
 fn an_election_follows_the_death_of_the_leader_without_a_timeout() {
     run(async {
         let patient = ["--election-timeout=50000", "--initial-election-tick-advance=false"];
-        let mut trio = Members::start_each(3, |i| if i == 0 { &[] } else { &patient });
+        let mut trio = Members::start_each(3, |i| if i == 0 { &[] } else { &patient }).await;
         assert_eq!(trio.leader().await, 0);
         let maintenance = trio.urls(1).maintenance().await;
         let term = async || {
             maintenance.clone().status(pb::StatusRequest {}).await.expect("a status").into_inner().raft_term
         };
         let before = term().await;
-        let _dir = block_in_place(|| trio.kill(0));
+        trio.kill(0);
         // A new term needs the pre-votes of both survivors. On a busy machine their votes may then split.
         let election = until(|| async { (term().await > before).then_some(()) });
         timeout(Duration::from_secs(25), election).await.expect("half an election timeout is enough");
@@ -47,7 +47,7 @@ fn an_election_follows_the_death_of_the_leader_without_a_timeout() {
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn a_partitioned_member_redirects_only_the_go_client_and_executes_nothing_for_it() {
     run(async {
-        let mut trio = Members::start(3, &[]);
+        let mut trio = Members::start(3, &[]).await;
         let address = trio.member(0).url().replace("http://", "");
         let redirect = (RETRY_ELSEWHERE.code, RETRY_ELSEWHERE.text.to_owned());
         (1..3).for_each(|peer| trio.member(peer).signal(Signal::STOP));
@@ -88,13 +88,13 @@ fn a_partitioned_member_redirects_only_the_go_client_and_executes_nothing_for_it
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn without_a_leader_only_a_write_that_never_left_gets_a_status_that_the_go_client_retries() {
     run(async {
-        let mut trio = Members::start(3, &[]);
+        let mut trio = Members::start(3, &[]).await;
         let leader = trio.leader().await;
         let url = trio.member(leader).url();
-        let proxy = proxies::start("grpc-proxy", &["--endpoints", &url]);
+        let proxy = proxies::start("grpc-proxy", &["--endpoints", &url]).await;
         let direct = trio.urls(leader).kv().await;
         let maintenance = trio.urls(leader).maintenance().await;
-        let relayed = proxy.kv().await;
+        let relayed = proxy.client().await.kv;
         relayed.clone().put(put("connected", "v")).await.expect("a write");
         let followers = [(leader + 1) % 3, (leader + 2) % 3];
         followers.iter().for_each(|follower| trio.member(*follower).signal(Signal::STOP));
@@ -130,9 +130,9 @@ fn without_a_leader_only_a_write_that_never_left_gets_a_status_that_the_go_clien
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn the_term_in_a_header_does_not_follow_the_elections_of_a_lone_member() {
     run(async {
-        let mut pair = Members::start(2, &["--pre-vote=false"]);
+        let mut pair = Members::start(2, &["--pre-vote=false"]).await;
         let mut kv = pair.urls(0).kv().await;
-        let _dir = block_in_place(|| pair.kill(1));
+        pair.kill(1);
         let address = pair.member(0).url().replace("http://", "");
         let current_term = async || {
             let page = http::get(&address, "/debug/vars").await.body;

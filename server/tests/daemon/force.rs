@@ -8,7 +8,7 @@
 use crate::{
     members::{MemberUrls, Members, run},
     membership::add,
-    support::{Daemon, run_to_end},
+    support::{run_to_end, start_daemon},
 };
 use cairn_proto::etcdserverpb as pb;
 use cairn_tests::request::put;
@@ -33,7 +33,7 @@ const FORCED: &[&str] = &["--force-new-cluster"];
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn a_member_whose_cluster_is_gone_goes_on_with_all_data_and_others_are_added_anew() {
     run(async {
-        let mut members = Members::start(3, &[]);
+        let mut members = Members::start(3, &[]).await;
         // A learner that never started is removed too.
         let learner = MemberUrls::new("learner");
         add(&members.urls(0), &learner, true).await;
@@ -43,15 +43,13 @@ fn a_member_whose_cluster_is_gone_goes_on_with_all_data_and_others_are_added_ane
         let left = members.urls(1);
         let before = ids(&left).await;
         let lost: Vec<u64> = [members.id(0).await, members.id(2).await].into();
-        let dirs = [0, 1, 2].map(|i| members.kill(i));
-        let [of_first, of_left, of_third] = dirs;
-        drop(of_third);
+        (0..3).for_each(|i| members.kill(i));
 
-        let forced = members.spawn_with(1, of_left, FORCED).ready();
+        let forced = members.spawn(1, FORCED);
+        forced.begun().await;
         let said =
-            forced.log.iter().find(|line| line["msg"] == "forcing restart member").expect("it says so");
+            forced.lines().iter().find(|line| line["msg"] == "forcing restart member").expect("it says so");
         assert_eq!(said["local-member-id"], format!("{:x}", before.1));
-        members.put_back(1, forced);
         assert_eq!(ids(&left).await, before);
         assert_eq!(count(&left).await, 30, "what was acknowledged last, too");
         let list = members.list(1).await;
@@ -62,10 +60,10 @@ fn a_member_whose_cluster_is_gone_goes_on_with_all_data_and_others_are_added_ane
         left.kv().await.put(put("k30", "v")).await.expect("it is its own quorum");
 
         // The flag is still set at the next start.
-        let dir = members.kill(1);
-        let again = members.spawn_with(1, dir, FORCED).ready();
-        assert!(!again.has_logged("forcing restart member"), "{:#?}", again.log);
-        members.put_back(1, again);
+        members.kill(1);
+        let again = members.spawn(1, FORCED);
+        again.begun().await;
+        assert!(!again.has_logged("forcing restart member"), "{:#?}", again.lines());
         assert_eq!((ids(&left).await, count(&left).await), (before, 31));
 
         for name in ["m3", "m4"] {
@@ -73,7 +71,7 @@ fn a_member_whose_cluster_is_gone_goes_on_with_all_data_and_others_are_added_ane
             let added = add(&left, &urls, false).await.member.expect("the new one").id;
             assert!(!lost.contains(&added) && added != before.1);
             let new = members.join(urls, &[]);
-            members.restart(new, tempfile::tempdir().expect("a directory"));
+            members.restart(new).await;
         }
         let leader = members.leader().await;
         members.urls(leader).kv().await.put(put("k31", "v")).await.expect("three are one store");
@@ -81,10 +79,9 @@ fn a_member_whose_cluster_is_gone_goes_on_with_all_data_and_others_are_added_ane
         assert_eq!(members.list(1).await.len(), 3);
 
         // A lost member comes back, and learns that it was removed.
-        let mut back = members.spawn(0, of_first);
-        assert_eq!(back.wait().code(), Some(0));
-        assert!(back.has_logged("data-dir used by this member must be removed"), "{:#?}", back.log);
-        drop(back.stop_ended());
+        let back = members.spawn(0, &[]);
+        assert_eq!(back.ended().await.code(), Some(0));
+        assert!(back.has_logged("data-dir used by this member must be removed"), "{:#?}", back.lines());
     });
 }
 
@@ -108,7 +105,11 @@ fn without_the_data_of_a_member_nothing_is_forced_and_nothing_is_begun() {
     assert!(!dir.path().join("data").exists());
 
     // A single member with data stays as it was.
-    let daemon = Daemon::start(&[]);
-    let alone = Daemon::start_in(daemon.stop(), FORCED);
-    assert!(!alone.has_logged("forcing restart member"), "{:#?}", alone.log);
+    run(async {
+        let mut alone = start_daemon(&[]).await;
+        alone.stop().await;
+        alone.begin_with(FORCED);
+        alone.begun().await;
+        assert!(!alone.has_logged("forcing restart member"), "{:#?}", alone.lines());
+    });
 }

@@ -9,7 +9,7 @@
 use crate::{
     http,
     members::{MemberUrls, Members, run},
-    support::{Daemon, until},
+    support::{idle_daemon, kill_running, until},
 };
 use cairn_engine::io::{Fallback, inspect_files};
 use cairn_engine::sim::SplitMix;
@@ -18,6 +18,7 @@ use cairn_proto::{
     health::{HealthCheckRequest, health_check_response::ServingStatus},
 };
 use cairn_tests::scale::seed;
+use cairn_tests::server::Server;
 use cairn_tests::volume::{FileSystem, Volume};
 use futures_util::future::join_all;
 use rustix::process::Signal;
@@ -31,6 +32,14 @@ const MANY: usize = 224;
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
 type Kv = KvClient<Channel>;
+
+/// Starts a member with its data directory on the volume.
+async fn start_on(volume: &Volume, flags: &[&str]) -> Server {
+    let mut daemon = idle_daemon(flags);
+    daemon.store_on(volume);
+    daemon.restart().await;
+    daemon
+}
 
 /// Returns true if the write was refused because there is no room.
 fn is_refused(status: &Status) -> bool {
@@ -75,11 +84,11 @@ fn value(number: u64, bytes: usize) -> Vec<u8> {
 
 /// Returns whether a member says that it has no room: in `/readyz`, in `/health`, in the gRPC health service, and as a
 /// metric.
-async fn told(daemon: &Daemon, volume: &Volume) -> [bool; 4] {
-    let address = &daemon.clients[0];
+async fn told(daemon: &Server, volume: &Volume) -> [bool; 4] {
+    let address = daemon.address();
     let page = async |path| http::get(address, path).await.body;
     let named = format!("[-]disk_space failed: no space: {} has ", volume.path().display());
-    let check = daemon.health().await.check(HealthCheckRequest::default()).await.expect("an answer");
+    let check = daemon.client().await.health.check(HealthCheckRequest::default()).await.expect("an answer");
     [
         page("/readyz").await.contains(&named),
         page("/health").await == "{\"health\":\"false\",\"reason\":\"ALARM NOSPACE\"}\n",
@@ -90,8 +99,8 @@ async fn told(daemon: &Daemon, volume: &Volume) -> [bool; 4] {
 
 /// Writes until there is no room, and the member says so everywhere. Checkpoints make some room in between. Returns the
 /// number of values that were written.
-async fn fill(daemon: &Daemon, volume: &Volume, writer: usize) -> usize {
-    let mut kv = daemon.kv().await;
+async fn fill(daemon: &Server, volume: &Volume, writer: usize) -> usize {
+    let mut kv = daemon.client().await.kv;
     let mut written = 0;
     loop {
         let is_written = put(&mut kv, key(writer, written as u64), value(written as u64, VALUE_BYTES));
@@ -120,16 +129,18 @@ async fn write(kv: &Kv, writer: usize, values: usize) {
 fn a_full_file_system_refuses_writes_until_something_is_deleted_or_it_grows() {
     let Some(volume) = Volume::make(MIB) else { return };
     run(async {
-        let mut daemon = Daemon::start_in(volume.dir(), &[]);
-        let mut kv = daemon.kv().await;
+        let mut daemon = start_on(&volume, &[]).await;
+        let mut kv = daemon.client().await.kv;
         assert_eq!(told(&daemon, &volume).await, [false; 4]);
         let written = fill(&daemon, &volume, 1).await;
         println!("{written} values of {VALUE_BYTES} bytes fill {MIB} MiB");
         assert!(written >= MANY, "{written} values");
         let full = "no space left on the disk: writes are refused";
-        daemon.wait_for_line(full, |line| {
-            line["msg"] == full && line["file-system"] == volume.path().to_str().expect("text")
-        });
+        daemon
+            .wait_for_line(full, |line| {
+                line["msg"] == full && line["file-system"] == volume.path().to_str().expect("text")
+            })
+            .await;
 
         let get = pb::RangeRequest { key: key(1, 7).into(), ..Default::default() };
         let found = kv.range(get).await.expect("reads go on").into_inner().kvs;
@@ -176,11 +187,10 @@ async fn delete_small(kv: &mut Kv, end: &'static str) {
 }
 
 /// Kills the member, takes all the free space, and starts the member again.
-fn restart_without_room(mut daemon: Daemon, volume: &Volume) -> Daemon {
-    daemon.signal(Signal::KILL);
-    daemon.wait_for_any_end();
+async fn restart_without_room(daemon: &mut Server, volume: &Volume) {
+    kill_running(daemon);
     volume.fill();
-    Daemon::start_in(daemon.stop_ended(), &[])
+    daemon.restart().await;
 }
 
 #[test]
@@ -189,25 +199,37 @@ fn a_member_that_filled_its_disk_with_small_pairs_starts_and_gets_the_space_back
     let Some(volume) = Volume::make(SMALL_MIB) else { return };
     let mut random = SplitMix::new(seed());
     run(async {
-        let daemon = Daemon::start_in(volume.dir(), &[]);
-        let (mut kv, mut keys) = (daemon.kv().await, 0);
+        let mut daemon = start_on(&volume, &[]).await;
+        let (mut kv, mut keys) = (daemon.client().await.kv, 0);
         // Checkpoints make some room after the first refusal.
         for _ in 0..3 {
             while put_small(&mut kv, &mut random).await {
                 keys += 100;
             }
-            daemon.maintenance().await.defragment(pb::DefragmentRequest {}).await.expect("it needs no room");
+            daemon
+                .client()
+                .await
+                .maintenance
+                .defragment(pb::DefragmentRequest {})
+                .await
+                .expect("it needs no room");
         }
-        let daemon = restart_without_room(daemon, &volume);
-        let mut kv = daemon.kv().await;
+        restart_without_room(&mut daemon, &volume).await;
+        let mut kv = daemon.client().await.kv;
         assert_eq!(count_small(&mut kv, false).await, keys);
         delete_small(&mut kv, "kc").await;
-        let before = http::get(&daemon.clients[0], "/metrics").await.body;
-        daemon.maintenance().await.defragment(pb::DefragmentRequest {}).await.expect("the deletion fits");
-        let made = checkpoints(&http::get(&daemon.clients[0], "/metrics").await.body) - checkpoints(&before);
+        let before = http::get(daemon.address(), "/metrics").await.body;
+        daemon
+            .client()
+            .await
+            .maintenance
+            .defragment(pb::DefragmentRequest {})
+            .await
+            .expect("the deletion fits");
+        let made = checkpoints(&http::get(daemon.address(), "/metrics").await.body) - checkpoints(&before);
         assert!(made < 200, "{made} checkpoints");
-        let daemon = restart_without_room(daemon, &volume);
-        let mut kv = daemon.kv().await;
+        restart_without_room(&mut daemon, &volume).await;
+        let mut kv = daemon.client().await.kv;
         delete_small(&mut kv, "l").await;
         volume.free();
         write(&kv, 1, 40).await;
@@ -225,13 +247,13 @@ fn checkpoints(metrics: &str) -> u64 {
 fn a_disk_that_another_program_filled_takes_many_starts_and_then_gives_deleted_space_back() {
     let Some(volume) = Volume::make(MIB / 2) else { return };
     run(async {
-        let mut daemon = Daemon::start_in(volume.dir(), &[]);
-        write(&daemon.kv().await, 1, 120).await;
+        let mut daemon = start_on(&volume, &[]).await;
+        write(&daemon.client().await.kv, 1, 120).await;
         for slot in 0..20 {
-            daemon = restart_without_room(daemon, &volume);
-            delete(&mut daemon.kv().await, 1, slot, slot + 1).await.expect("deletions go on");
+            restart_without_room(&mut daemon, &volume).await;
+            delete(&mut daemon.client().await.kv, 1, slot, slot + 1).await.expect("deletions go on");
         }
-        let mut kv = daemon.kv().await;
+        let mut kv = daemon.client().await.kv;
         let get = pb::RangeRequest { key: key(1, 119).into(), ..Default::default() };
         assert_eq!(
             kv.range(get).await.expect("reads go on").into_inner().kvs[0].value,
@@ -251,8 +273,8 @@ fn large_values_that_were_admitted_for_scattered_free_pages_find_room_on_the_dis
     let (Some(volume), Some(log_volume)) = (Volume::make(48), Volume::make(MIB)) else { return };
     run(async {
         let wal_dir = format!("--wal-dir={}/wal", log_volume.path().display());
-        let daemon = Daemon::start_in(volume.dir(), &[&wal_dir]);
-        let mut kv = daemon.kv().await;
+        let mut daemon = start_on(&volume, &[&wal_dir]).await;
+        let mut kv = daemon.client().await.kv;
         let mut slots = 0;
         while put(&mut kv, key(1, slots), value(slots, GAP_BYTES)).await.expect("taken or refused") {
             slots += 1;
@@ -266,10 +288,11 @@ fn large_values_that_were_admitted_for_scattered_free_pages_find_room_on_the_dis
         write(&kv, 2, slots as usize / 6).await;
         fill(&daemon, &volume, 3).await;
         // The gaps are holes now, which the next process must not count as room.
-        let daemon = Daemon::start_in(daemon.stop(), &[&wal_dir]);
+        daemon.stop().await;
+        daemon.restart().await;
         fill(&daemon, &volume, 4).await;
 
-        let mut kv = daemon.kv().await;
+        let mut kv = daemon.client().await.kv;
         for writer in 1..=4 {
             revision = delete(&mut kv, writer, 0, slots).await.expect("deletions go on");
         }
@@ -283,8 +306,8 @@ fn large_values_that_were_admitted_for_scattered_free_pages_find_room_on_the_dis
 fn a_full_btrfs_takes_new_values_in_the_gaps_of_deleted_ones() {
     let Some(volume) = Volume::format(FileSystem::Btrfs, 256) else { return };
     run(async {
-        let daemon = Daemon::start_in(volume.dir(), &[]);
-        let mut kv = daemon.kv().await;
+        let daemon = start_on(&volume, &[]).await;
+        let mut kv = daemon.client().await.kv;
         let slots = fill(&daemon, &volume, 1).await;
         volume.fill();
         let mut revision = 0;
@@ -293,13 +316,20 @@ fn a_full_btrfs_takes_new_values_in_the_gaps_of_deleted_ones() {
         }
         compact(&mut kv, revision).await.expect("compactions go on");
         until(|| async {
-            let status = daemon.maintenance().await.status(pb::StatusRequest {}).await.expect("a status");
+            let status =
+                daemon.client().await.maintenance.status(pb::StatusRequest {}).await.expect("a status");
             let status = status.into_inner();
             (status.db_size_in_use * 10 < status.db_size * 6).then_some(())
         })
         .await;
         // A hole in these gaps would free nothing, and its pages could no longer be overwritten.
-        daemon.maintenance().await.defragment(pb::DefragmentRequest {}).await.expect("it needs no room");
+        daemon
+            .client()
+            .await
+            .maintenance
+            .defragment(pb::DefragmentRequest {})
+            .await
+            .expect("it needs no room");
         write(&kv, 2, slots / 3).await;
     });
 }
@@ -311,19 +341,25 @@ fn a_start_on_a_full_disk_uses_the_free_end_of_the_store() {
     const TAIL_BYTES: u64 = 24 << 20;
     let Some(volume) = Volume::make(MIB) else { return };
     run(async {
-        let daemon = Daemon::start_in(volume.dir(), &[]);
+        let mut daemon = start_on(&volume, &[]).await;
         // A store without earlier checkpoints would count its whole length.
         for _ in 0..4 {
-            write(&daemon.kv().await, 1, 1).await;
-            daemon.maintenance().await.defragment(pb::DefragmentRequest {}).await.expect("there is room");
+            write(&daemon.client().await.kv, 1, 1).await;
+            daemon
+                .client()
+                .await
+                .maintenance
+                .defragment(pb::DefragmentRequest {})
+                .await
+                .expect("there is room");
         }
-        let dir = daemon.stop();
+        daemon.stop().await;
         // A kill between a growth of the store and its checkpoint leaves such an end.
-        let store = std::fs::File::options().append(true).open(dir.path().join("data/member/engine.db"));
+        let store = std::fs::File::options().append(true).open(daemon.data_dir().join("member/engine.db"));
         store.expect("the member has made it").write_all(&vec![0; TAIL_BYTES as usize]).expect("it fits");
         volume.fill();
-        let daemon = Daemon::start_in(dir, &[]);
-        write(&daemon.kv().await, 2, 20).await;
+        daemon.restart().await;
+        write(&daemon.client().await.kv, 2, 20).await;
     });
 }
 
@@ -341,8 +377,9 @@ fn a_start_on_a_full_disk_keeps_the_room_of_the_store_until_the_wal_is_applied()
     const START_BYTES: u64 = 256 << 10;
     let Some(volumes) = (0..2).map(|_| Volume::make(2 * MIB)).collect::<Option<Vec<_>>>() else { return };
     let all_urls = (0..2).map(|i| MemberUrls::new(format!("m{i}"))).collect();
-    let mut members =
-        Members::start_at(all_urls, |i, _| vec![format!("--data-dir={}/data", volumes[i].path().display())]);
+    let mut members = run(Members::start_at(all_urls, |i, _| {
+        vec![format!("--data-dir={}/data", volumes[i].path().display())]
+    }));
     run(async {
         let leader = members.leader().await;
         let follower = 1 - leader;
@@ -352,22 +389,20 @@ fn a_start_on_a_full_disk_keeps_the_room_of_the_store_until_the_wal_is_applied()
         // The leader's WAL gets an entry that it cannot apply before the follower is back.
         members.member(follower).signal(Signal::STOP);
         put(&mut kv, key(2, 0), value(0, 1)).await.expect_err("there is no quorum");
-        let follower_dir = members.kill(follower);
-        let leader_dir = members.kill(leader);
+        members.kill(follower);
+        members.kill(leader);
         volume.fill();
         let before = store_room_bytes(volume);
 
-        let mut alone = members.spawn(leader, leader_dir);
-        alone.wait_for("no connection to a peer");
+        let alone = members.spawn(leader, &[]);
+        alone.wait_for("no connection to a peer").await;
         // A clean stop sizes the reserve once more.
-        let leader_dir = alone.stop();
+        alone.stop().await;
         let after = store_room_bytes(volume);
         assert!(after + START_BYTES >= before, "the store had {before} bytes, and has kept {after}");
 
         volume.fill();
-        let spawned =
-            [(leader, leader_dir), (follower, follower_dir)].map(|(i, dir)| (i, members.spawn(i, dir)));
-        spawned.into_iter().for_each(|(i, daemon)| members.put_back(i, daemon.ready()));
+        members.start_all(&[]).await;
         let mut kv = members.urls(members.leader().await).kv().await;
         let revision = delete(&mut kv, 1, 0, 120).await.expect("deletions go on");
         compact(&mut kv, revision).await.expect("compactions go on");
@@ -381,22 +416,30 @@ fn check_full_disk(file_system: FileSystem) {
     const STARTS: u64 = 12;
     let Some(volume) = Volume::format(file_system, file_system.mib_min().max(MIB)) else { return };
     run(async {
-        let mut daemon = Daemon::start_in(volume.dir(), &[]);
-        write(&daemon.kv().await, 1, VALUES as usize).await;
+        let mut daemon = start_on(&volume, &[]).await;
+        write(&daemon.client().await.kv, 1, VALUES as usize).await;
         volume.fill();
         fill(&daemon, &volume, 2).await;
-        delete(&mut daemon.kv().await, 1, STARTS, STARTS + 1).await.expect("deletions go on");
+        delete(&mut daemon.client().await.kv, 1, STARTS, STARTS + 1).await.expect("deletions go on");
         for slot in 0..STARTS {
-            daemon = restart_without_room(daemon, &volume);
-            delete(&mut daemon.kv().await, 1, slot, slot + 1).await.expect("deletions go on after a start");
+            restart_without_room(&mut daemon, &volume).await;
+            delete(&mut daemon.client().await.kv, 1, slot, slot + 1)
+                .await
+                .expect("deletions go on after a start");
         }
-        let mut kv = daemon.kv().await;
+        let mut kv = daemon.client().await.kv;
         let get = pb::RangeRequest { key: key(1, VALUES - 1).into(), ..Default::default() };
         let found = kv.range(get).await.expect("reads go on").into_inner().kvs;
         assert_eq!(found[0].value, value(VALUES - 1, VALUE_BYTES));
         let revision = delete(&mut kv, 1, 0, VALUES).await.expect("deletions go on");
         compact(&mut kv, revision).await.expect("compactions go on");
-        daemon.maintenance().await.defragment(pb::DefragmentRequest {}).await.expect("checkpoints go on");
+        daemon
+            .client()
+            .await
+            .maintenance
+            .defragment(pb::DefragmentRequest {})
+            .await
+            .expect("checkpoints go on");
         volume.free();
         write(&kv, 3, 20).await;
     });
@@ -438,17 +481,17 @@ fn a_cluster_whose_disks_are_all_full_starts_and_gets_the_space_back() {
     let Some(volumes) = (0..3).map(|_| Volume::make(SMALL_MIB)).collect::<Option<Vec<_>>>() else { return };
     let mut random = SplitMix::new(seed());
     let all_urls = (0..3).map(|i| MemberUrls::new(format!("m{i}"))).collect();
-    let mut members =
-        Members::start_at(all_urls, |i, _| vec![format!("--data-dir={}/data", volumes[i].path().display())]);
+    let mut members = run(Members::start_at(all_urls, |i, _| {
+        vec![format!("--data-dir={}/data", volumes[i].path().display())]
+    }));
     run(async {
         let (mut kv, mut keys) = (members.urls(members.leader().await).kv().await, 0);
         while put_small(&mut kv, &mut random).await {
             keys += 100;
         }
-        let dirs = [0, 1, 2].map(|i| members.kill(i));
+        (0..3).for_each(|i| members.kill(i));
         volumes.iter().for_each(Volume::fill);
-        let spawned: Vec<_> = dirs.into_iter().enumerate().map(|(i, dir)| members.spawn(i, dir)).collect();
-        spawned.into_iter().enumerate().for_each(|(i, daemon)| members.put_back(i, daemon.ready()));
+        members.start_all(&[]).await;
         let mut kv = members.urls(members.leader().await).kv().await;
         assert_eq!(count_small(&mut kv, false).await, keys);
         delete_small(&mut kv, "l").await;
@@ -485,7 +528,7 @@ struct Writer {
 
 /// What the writers of one round share.
 struct Round<'d> {
-    daemon: &'d Daemon,
+    daemon: &'d Server,
     /// The number of answers until the kill. They count from the first refusal on.
     left: Cell<u64>,
     puts: Cell<u32>,
@@ -579,12 +622,13 @@ fn nothing_acknowledged_is_lost_on_a_full_file_system_under_kill_9() {
             under_way: BTreeMap::new(),
         })
         .collect();
-    let mut dir = volume.dir();
+    let mut daemon = idle_daemon(&[]);
+    daemon.store_on(&volume);
     for number in 1..=rounds {
         let left = Cell::new(1 + random.below(ANSWERS_MAX));
-        let mut daemon = Daemon::start_in(dir, &[]);
         run(async {
-            let mut kv = daemon.kv().await;
+            daemon.restart().await;
+            let mut kv = daemon.client().await.kv;
             for writer in &mut writers {
                 writer.check(&mut kv).await;
             }
@@ -597,12 +641,11 @@ fn nothing_acknowledged_is_lost_on_a_full_file_system_under_kill_9() {
                 "round {number}: {puts} puts, {refusals} refusals and {deletions} deletions, then the kill"
             );
         });
-        daemon.wait_for_any_end();
-        dir = daemon.stop_ended();
+        daemon.kill();
     }
-    let daemon = Daemon::start_in(dir, &[]);
     run(async {
-        let mut kv = daemon.kv().await;
+        daemon.restart().await;
+        let mut kv = daemon.client().await.kv;
         let mut revision = 0;
         for writer in &mut writers {
             writer.check(&mut kv).await;

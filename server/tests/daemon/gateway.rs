@@ -3,11 +3,12 @@
 
 use crate::{
     auth::{FLAGS, Users},
-    support::{Daemon, quiet_end, run},
+    support::{quiet_end, run, start_daemon},
     web::{UPGRADE, heard, metric_becomes, send, socket},
 };
 use cairn_proto::{errors, etcdserverpb as pb};
 use cairn_tests::process::anonymous_memory;
+use cairn_tests::server::{Listener, Server};
 use std::{process::Command, time::Duration};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 
@@ -17,11 +18,11 @@ const REST: &str = "--rest-prefix=/kv";
 const SITE: &str = "http://site.example:8080";
 
 /// Returns the statuses of a put by JSON, a WebSocket, a plain put, and a change of the log's level.
-async fn statuses(daemon: &Daemon, header: (&str, &str)) -> [u16; 4] {
+async fn statuses(daemon: &Server, header: (&str, &str)) -> [u16; 4] {
     statuses_with(daemon, &[header]).await
 }
 
-async fn statuses_with(daemon: &Daemon, headers: &[(&str, &str)]) -> [u16; 4] {
+async fn statuses_with(daemon: &Server, headers: &[(&str, &str)]) -> [u16; 4] {
     [
         send(daemon, "POST /v3/kv/put", headers, KEY).await.status,
         send(daemon, "GET /v3/watch", &[UPGRADE, headers].concat(), "").await.status,
@@ -35,7 +36,7 @@ const SERVED: [u16; 4] = [200, 101, 204, 204];
 #[test]
 fn a_page_of_another_origin_is_refused_unless_cors_names_it() {
     run(async {
-        let daemon = Daemon::start(&[REST]);
+        let daemon = start_daemon(&[REST]).await;
         for origin in [SITE, "null", "http://localhost:1", "http://localhost.example"] {
             assert_eq!(statuses(&daemon, ("origin", origin)).await, [403; 4], "{origin}");
         }
@@ -43,7 +44,7 @@ fn a_page_of_another_origin_is_refused_unless_cors_names_it() {
         assert_eq!(statuses(&daemon, ("content-type", "text/plain")).await, SERVED);
         assert_eq!(statuses(&daemon, ("origin", "http://localhost")).await, SERVED);
         for (cors, others) in [(SITE, [403; 4]), ("*", SERVED)] {
-            let daemon = Daemon::start(&[REST, &format!("--cors={cors}")]);
+            let daemon = start_daemon(&[REST, &format!("--cors={cors}")]).await;
             assert_eq!(statuses(&daemon, ("origin", SITE)).await, SERVED);
             assert_eq!(statuses(&daemon, ("origin", "http://other.example")).await, others);
         }
@@ -56,7 +57,7 @@ fn a_preflight_is_granted_only_to_an_origin_that_cors_names() {
         for (flags, is_granted) in
             [(&[][..], false), (&["--cors=http://other.example:80"], false), (&["--cors=*"], true)]
         {
-            let daemon = Daemon::start(flags);
+            let daemon = start_daemon(flags).await;
             let reply = send(&daemon, "OPTIONS /etcdserverpb.KV/Put", &[("origin", SITE)], "").await;
             assert_eq!(reply.headers.contains_key("access-control-allow-origin"), is_granted, "{flags:?}");
         }
@@ -67,7 +68,7 @@ fn a_preflight_is_granted_only_to_an_origin_that_cors_names() {
 #[test]
 fn a_host_that_is_not_on_the_list_reaches_no_call() {
     run(async {
-        let daemon = Daemon::start(&[REST, "--host-whitelist=localhost"]);
+        let daemon = start_daemon(&[REST, "--host-whitelist=localhost"]).await;
         assert_eq!(statuses(&daemon, ("host", "rebound.example:2379")).await, [421; 4]);
         assert_eq!(send(&daemon, "GET /kv/k", &[], "").await.status, 404, "nothing was written");
         assert_eq!(statuses(&daemon, ("host", "localhost:2379")).await, SERVED);
@@ -77,11 +78,11 @@ fn a_host_that_is_not_on_the_list_reaches_no_call() {
 // rule: HT-6
 #[test]
 fn a_page_is_served_only_at_a_host_that_the_member_knows() {
-    let from_page_at = async |daemon: &Daemon, host: &str| {
+    let from_page_at = async |daemon: &Server, host: &str| {
         statuses_with(daemon, &[("host", host), ("origin", &format!("http://{host}"))]).await
     };
     run(async {
-        let daemon = Daemon::start(&[REST, "--advertise-client-urls=http://m1.example:2379"]);
+        let daemon = start_daemon(&[REST, "--advertise-client-urls=http://m1.example:2379"]).await;
         assert_eq!(from_page_at(&daemon, "site.example:8080").await, [421; 4]);
         assert_eq!(send(&daemon, "GET /kv/k", &[], "").await.status, 404, "nothing was written");
         for host in ["localhost:1", "127.0.0.1:1", "[::1]:1", "M1.example:2379"] {
@@ -94,7 +95,7 @@ fn a_page_is_served_only_at_a_host_that_the_member_knows() {
         let of_node_js = [host, language, ("sec-fetch-mode", "cors")];
         assert_eq!(send(&daemon, "GET /kv/k", &of_node_js, "").await.status, 200);
         for flag in ["--host-whitelist=site.example", "--cors=*", &format!("--cors={SITE}")] {
-            let daemon = Daemon::start(&[REST, flag]);
+            let daemon = start_daemon(&[REST, flag]).await;
             assert_eq!(from_page_at(&daemon, "site.example:8080").await, SERVED, "{flag}");
         }
     });
@@ -103,11 +104,12 @@ fn a_page_is_served_only_at_a_host_that_the_member_knows() {
 #[test]
 fn the_peer_port_serves_no_browser() {
     run(async {
-        let daemon = Daemon::start(&["--cors=*"]);
+        let daemon = start_daemon(&["--cors=*"]).await;
         for (headers, status) in
             [("", 200), ("origin: http://localhost\r\n", 403), ("accept-language: en\r\n", 403)]
         {
-            let response = crate::http::request(&daemon.peers[0], "GET", "/members", headers).await;
+            let response =
+                crate::http::request(daemon.addresses(Listener::Peer)[0], "GET", "/members", headers).await;
             assert_eq!(response.status, status, "{headers}");
         }
     });
@@ -116,7 +118,7 @@ fn the_peer_port_serves_no_browser() {
 #[test]
 fn a_token_counts_over_cors_and_websocket_with_and_without_bearer() {
     run(async {
-        let daemon = Daemon::start(&[FLAGS[0], &format!("--cors={SITE}")]);
+        let daemon = start_daemon(&[FLAGS[0], &format!("--cors={SITE}")]).await;
         let users = Users::of(&daemon, &[]).await;
         let asked = send(&daemon, "OPTIONS /v3/kv/put", &[("origin", SITE)], "").await;
         assert_eq!(asked.headers["access-control-allow-headers"], "accept, content-type, authorization");
@@ -151,7 +153,7 @@ fn a_token_counts_over_cors_and_websocket_with_and_without_bearer() {
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn a_stream_ends_with_its_client_and_tells_its_client_of_a_stop() {
     run(async {
-        let daemon = Daemon::start(&[]);
+        let mut daemon = start_daemon(&[]).await;
         let open = async || {
             (send(&daemon, "POST /v3/watch", &[], WATCH).await, socket(&daemon, "/v3/watch", &[], WATCH).0)
         };
@@ -161,7 +163,7 @@ fn a_stream_ends_with_its_client_and_tells_its_client_of_a_stop() {
         metric_becomes(&daemon, "etcd_debugging_mvcc_watcher_total", 2).await;
         assert_eq!(heard(&mut socket(&daemon, "/v3/watch", &[], "{]}").0)["error"]["code"], 3);
         assert_eq!(plain.json().await, heard(&mut web));
-        quiet_end(daemon);
+        quiet_end(&mut daemon).await;
         for last in [plain.json().await, heard(&mut web)] {
             assert_eq!(last["error"]["message"], errors::STOPPED.text);
         }
@@ -171,7 +173,7 @@ fn a_stream_ends_with_its_client_and_tells_its_client_of_a_stop() {
 
 #[test]
 fn a_websocket_message_may_hold_several_requests_or_a_part_of_one() {
-    let daemon = Daemon::start(&[]);
+    let daemon = run(start_daemon(&[]));
     let (mut web, _) = socket(&daemon, "/v3/lease/keepalive", &[], "{\"ID\":1}\n{\"ID\":2} {\"ID\"");
     for part in ["", ":3", "}{\"ID\":4}"] {
         web.send(part.into()).expect("sent");
@@ -184,7 +186,7 @@ fn a_websocket_message_may_hold_several_requests_or_a_part_of_one() {
 #[test]
 fn a_later_websocket_request_that_is_unreadable_leaves_the_watchers_alone() {
     run(async {
-        let daemon = Daemon::start(&[]);
+        let daemon = start_daemon(&[]).await;
         let (mut web, _) = socket(&daemon, "/v3/watch", &[], &format!("{WATCH} nonsense {WATCH}"));
         assert_eq!(heard(&mut web)["result"]["created"], true);
         web.send(tungstenite::Message::Ping("there?".into())).expect("sent");
@@ -196,7 +198,7 @@ fn a_later_websocket_request_that_is_unreadable_leaves_the_watchers_alone() {
 
 #[test]
 fn a_request_in_many_websocket_messages_has_the_bound_of_one() {
-    let daemon = Daemon::start(&["--max-request-bytes=1024"]);
+    let daemon = run(start_daemon(&["--max-request-bytes=1024"]));
     let (mut web, _) = socket(&daemon, "/v3/watch", &[], "{");
     for _ in 0..2 {
         web.send(" ".repeat(600 << 10).into()).expect("sent");
@@ -207,9 +209,9 @@ fn a_request_in_many_websocket_messages_has_the_bound_of_one() {
 #[test]
 fn a_request_in_a_chunked_body_is_answered_before_the_next_one_comes() {
     run(async {
-        let daemon = Daemon::start(&[]);
+        let daemon = start_daemon(&[]).await;
         let (from, mut to) =
-            tokio::net::TcpStream::connect(&daemon.clients[0]).await.expect("it listens").into_split();
+            tokio::net::TcpStream::connect(daemon.address()).await.expect("it listens").into_split();
         let mut lines = BufReader::new(from).lines();
         to.write_all(b"POST /v3/lease/keepalive HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n")
             .await
@@ -228,7 +230,7 @@ fn a_request_in_a_chunked_body_is_answered_before_the_next_one_comes() {
 #[test]
 fn a_stream_beyond_the_share_of_its_address_waits_and_holds_up_no_other_call() {
     run(async {
-        let daemon = Daemon::start(&["--max-concurrent-streams=2"]);
+        let daemon = start_daemon(&["--max-concurrent-streams=2"]).await;
         let watch = || send(&daemon, "POST /v3/watch", &[], WATCH);
         let (first, second) = (watch().await, watch().await);
         assert_eq!((first.status, second.status), (200, 200), "an address gets as many as the flag says");
@@ -247,7 +249,7 @@ fn a_websocket_carries_large_messages_in_any_frames_and_refuses_a_wrong_order() 
         coding::{Data, OpCode},
     };
     run(async {
-        let daemon = Daemon::start(&[]);
+        let daemon = start_daemon(&[]).await;
         let (mut web, _) = socket(&daemon, "/v3/watch", &[], "");
         let (key, value) = ("a2tr".repeat(30_000), "dnZ2".repeat(100_000));
         let create = format!(r#"{{"é":1,"create_request":{{"key":"{key}"}}}}"#).into_bytes();
@@ -271,7 +273,7 @@ fn a_websocket_carries_large_messages_in_any_frames_and_refuses_a_wrong_order() 
 #[test]
 fn the_bound_on_depth_holds_in_fields_that_are_ignored() {
     run(async {
-        let daemon = Daemon::start(&[]);
+        let daemon = start_daemon(&[]).await;
         for (lists, status) in [(126, 200), (127, 400)] {
             let body = format!(r#"{{"key":"aw==","[\"[":{}{}}}"#, "[".repeat(lists), "]".repeat(lists));
             assert_eq!(send(&daemon, "POST /v3/kv/range", &[], body).await.status, status, "{lists}");
@@ -282,15 +284,15 @@ fn the_bound_on_depth_holds_in_fields_that_are_ignored() {
 #[test]
 #[ignore = "needs curl"]
 fn curl_sees_the_refusal_of_a_large_body() {
-    let daemon = Daemon::start(&[]);
+    let daemon = run(start_daemon(&[]));
     for (bytes, path, code) in [(20 << 20, "kv/put", 8), (20 << 20, "watch", 8), (1 << 20, "nothing", 5)] {
-        std::fs::write(daemon.path().join("body"), vec![b' '; bytes]).expect("written");
+        std::fs::write(daemon.dir().join("body"), vec![b' '; bytes]).expect("written");
         for protocol in ["--http1.1", "--http2-prior-knowledge"] {
             let mut curl = Command::new("curl");
             curl.args(["-sS", "-m", "60", "--noproxy", "*", protocol, "--data-binary", "@body"]);
             let said = curl
                 .arg(format!("{}/v3/{path}", daemon.url()))
-                .current_dir(daemon.path())
+                .current_dir(daemon.dir())
                 .output()
                 .expect("curl");
             assert!(
@@ -308,8 +310,8 @@ fn a_large_answer_is_translated_while_its_client_reads() {
     const VALUE_BYTES: usize = 120_000;
     const CLIENTS: usize = 20;
     run(async {
-        let daemon = Daemon::start(&[]);
-        let mut kv = daemon.kv().await;
+        let daemon = start_daemon(&[]).await;
+        let mut kv = daemon.client().await.kv;
         for key in 0..PAIRS {
             let put = pb::PutRequest {
                 key: key.to_string().into(),
@@ -339,7 +341,7 @@ fn a_large_answer_is_translated_while_its_client_reads() {
 #[test]
 fn messages_that_are_ready_together_come_in_chunks_of_their_own() {
     run(async {
-        let daemon = Daemon::start(&[]);
+        let daemon = start_daemon(&[]).await;
         let creates = r#"{"create_request":{"key":"YQ=="}}"#.repeat(20);
         let mut watch = crate::web::send(&daemon, "POST /v3/watch", &[], creates).await;
         let mut lines = 0;

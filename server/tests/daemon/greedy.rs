@@ -11,7 +11,7 @@ use crate::{
     beside::is_full,
     http::get,
     proxies,
-    support::{Daemon, WAIT_MAX, until},
+    support::{WAIT_MAX, idle_daemon, start_daemon, until},
     web::send_over,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -21,6 +21,7 @@ use cairn_proto::{
     methods::{self, Method},
 };
 use cairn_tests::process::anonymous_memory;
+use cairn_tests::server::Server;
 use clients::{Call, Greed, Protocol, REQUEST_BYTES, connect};
 use hyper_util::rt::TokioIo;
 use std::{
@@ -46,16 +47,16 @@ const REST: Duration = Duration::from_millis(150);
 
 /// The process under test.
 struct Target {
-    process: Daemon,
+    process: Server,
     protocol: Protocol,
     metrics_path: &'static str,
     idle_bytes: u64,
     /// The member behind a proxy.
-    backend: Option<Daemon>,
+    backend: Option<Server>,
 }
 
 impl Target {
-    async fn new(process: Daemon, protocol: Protocol, backend: Option<Daemon>) -> Target {
+    async fn new(process: Server, protocol: Protocol, backend: Option<Server>) -> Target {
         let metrics_path = if backend.is_none() { "/metrics" } else { "/proxy/metrics" };
         requests::store_data(&process).await;
         let idle_bytes = anonymous_memory(process.pid());
@@ -83,7 +84,7 @@ impl Target {
         let (waits_before, start, step) = (self.metric(&waits).await, Instant::now(), Cell::new("pressure"));
         let work = async {
             let flood =
-                self.protocol.flood(&self.process.clients[0], &calls, connections.min(calls.len())).await;
+                self.protocol.flood(self.process.address(), &calls, connections.min(calls.len())).await;
             // A single method may have only small responses.
             if greed == Greed::Unfinished || methods.len() > 1 {
                 until(|| async { (self.metric(&waits).await > waits_before).then_some(()) }).await;
@@ -138,7 +139,7 @@ impl Target {
     /// Waits until the process has taken all that it will take of the flood.
     async fn rests(&self) {
         let cpu_ticks = || -> u64 {
-            let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.process.pid_number()))
+            let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.process.pid().as_raw_pid()))
                 .expect("it runs");
             let fields = stat.rsplit(')').next().expect("a name").split_whitespace();
             fields.skip(11).take(2).map(|ticks| ticks.parse::<u64>().expect("a number")).sum()
@@ -157,7 +158,7 @@ impl Target {
 
     /// Writes and reads a value of this size, by the protocol of the flood or by its nearest kin.
     async fn serves(&self, from: [u8; 4], len: usize) {
-        let (address, value) = (self.process.clients[0].clone(), Bytes::from(vec![b'm'; len]));
+        let (address, value) = (self.process.address().to_owned(), Bytes::from(vec![b'm'; len]));
         if self.protocol != Protocol::Grpc {
             let put = format!(r#"{{"key":"bQ==","value":"{}"}}"#, STANDARD.encode(&value));
             let mut response = Bytes::new();
@@ -186,7 +187,7 @@ impl Target {
 
     /// Returns the sum of the samples that begin with this text.
     async fn metric(&self, start: &str) -> u64 {
-        let page = get(&self.process.clients[0], self.metrics_path).await.body;
+        let page = get(self.process.address(), self.metrics_path).await.body;
         let samples = page.lines().filter(|line| line.starts_with(start));
         samples
             .map(|line| line.rsplit(' ').next().and_then(|value| value.parse::<u64>().ok()).expect("a count"))
@@ -204,10 +205,13 @@ async fn flood_methods(methods: Vec<&Method>, start: impl AsyncFn() -> Target) {
 
 async fn flood_member(protocol: Protocol) {
     let methods = methods::served().filter(|method| protocol.call(method, Greed::Unfinished).is_some());
-    // What the allocator keeps of freed memory depends on the timing: 20 to 80 MiB after a flood of JSON.
-    let env = [("ETCD_MEMORY_BUDGET_BYTES", &*format!("{BUDGET_MIB}MiB")), ("MIMALLOC_PURGE_DELAY", "0")];
     flood_methods(methods.collect(), async || {
-        Target::new(Daemon::start_with_env(&env), protocol, None).await
+        let mut member = idle_daemon(&[]);
+        member.set_env("ETCD_MEMORY_BUDGET_BYTES", Some(&format!("{BUDGET_MIB}MiB")));
+        // What the allocator keeps of freed memory depends on the timing: 20 to 80 MiB after a flood of JSON.
+        member.set_env("MIMALLOC_PURGE_DELAY", Some("0"));
+        member.restart().await;
+        Target::new(member, protocol, None).await
     })
     .await;
 }
@@ -216,8 +220,9 @@ async fn flood_proxy(flags: &[&str]) {
     // The proxy refuses the other methods without reading their requests.
     let passed_on = methods::served().filter(|method| methods::find(method.path).is_some());
     let start = async || {
-        let member = Daemon::start(&[]);
-        let proxy = proxies::start("grpc-proxy", &[&[BUDGET, "--endpoints", &member.url()], flags].concat());
+        let member = start_daemon(&[]).await;
+        let proxy =
+            proxies::start("grpc-proxy", &[&[BUDGET, "--endpoints", &member.url()], flags].concat()).await;
         Target::new(proxy, Protocol::Grpc, Some(member)).await
     };
     flood_methods(passed_on.collect(), start).await;

@@ -8,7 +8,7 @@
 
 use crate::{
     frames::{DATA, END_HEADERS, HEADERS, PREFACE, SETTINGS, call, frame},
-    support::{Daemon, WAIT_MAX, quiet_end, raw_body, raw_call, run},
+    support::{WAIT_MAX, idle_daemon, quiet_end, raw_body, raw_call, run, start_daemon},
 };
 use bytes::Bytes;
 use cairn_proto::{errors, etcdserverpb as pb, v3electionpb};
@@ -28,10 +28,10 @@ use tokio::{
 #[test]
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn headers_that_do_not_come_to_their_end_are_not_waited_for() {
-    let daemon = Daemon::start(&[]);
+    let daemon = run(start_daemon(&[]));
     run(async {
         let begin = Instant::now();
-        let mut slow = TcpStream::connect(&daemon.clients[0]).await.expect("it listens");
+        let mut slow = TcpStream::connect(daemon.address()).await.expect("it listens");
         slow.write_all(b"GET /version HTTP/1.1\r\nHost: localhost\r\n").await.expect("written");
         let mut response = Vec::new();
         let end = tokio::time::timeout(WAIT_MAX, slow.read_to_end(&mut response)).await;
@@ -44,10 +44,9 @@ fn headers_that_do_not_come_to_their_end_are_not_waited_for() {
 
 #[test]
 fn odd_paths_reach_no_method() {
-    use cairn_proto::etcdserverpb::auth_client::AuthClient;
-    let daemon = Daemon::start(&["--bcrypt-cost=4"]);
+    let mut daemon = run(start_daemon(&["--bcrypt-cost=4"]));
     run(async {
-        let mut auth = AuthClient::new(daemon.channel().await);
+        let mut auth = daemon.client().await.auth;
         let add = pb::AuthUserAddRequest { name: "root".into(), password: "p".into(), ..Default::default() };
         auth.user_add(add).await.expect("added");
         auth.role_add(pb::AuthRoleAddRequest { name: "root".into() }).await.expect("added");
@@ -73,14 +72,14 @@ fn odd_paths_reach_no_method() {
                 "/",
             ] {
                 let put = pb::PutRequest { key: "k".into(), ..Default::default() };
-                let (code, text) = raw_call(&daemon.clients[0], path, &[], &put).await;
+                let (code, text) = raw_call(daemon.address(), path, &[], &put).await;
                 assert_eq!(code, 12, "{path}: {text}");
             }
         }
         // No HTTP/2 client sends a path without a slash at its start. The test writes these by hand, and nothing is
         // served.
         for path in ["etcdserverpb.KV/Put", "*", "http://localhost/etcdserverpb.KV/Put"] {
-            let mut connection = TcpStream::connect(&daemon.clients[0]).await.expect("it listens");
+            let mut connection = TcpStream::connect(daemon.address()).await.expect("it listens");
             let put = frame(DATA, 1, 1, &[0, 0, 0, 0, 3, 0x0a, 1, b'k']);
             let head = frame(HEADERS, END_HEADERS, 1, &call(path));
             let settings = frame(SETTINGS, 0, 0, &[]);
@@ -94,10 +93,10 @@ fn odd_paths_reach_no_method() {
         let token = auth.authenticate(login).await.expect("logged in").into_inner().token;
         let mut read = tonic::Request::new(read);
         read.metadata_mut().insert("token", token.parse().expect("a header"));
-        let found = daemon.kv().await.range(read).await.expect("read").into_inner();
+        let found = daemon.client().await.kv.range(read).await.expect("read").into_inner();
         assert_eq!((found.count, found.header.expect("a header").revision), (0, 1), "nothing was written");
     });
-    quiet_end(daemon);
+    run(quiet_end(&mut daemon));
 }
 
 /// Returns a transaction whose only operation is a transaction, and so on, `depth` deep.
@@ -254,17 +253,17 @@ fn what_cannot_be_read_and_what_no_enum_has_is_refused_in_grpcs_and_etcds_words(
             UNREADABLE,
         ),
     ];
-    let daemon = Daemon::start(&[]);
+    let mut daemon = run(start_daemon(&[]));
     run(async {
         for (what, path, body, headers, code, text) in cases {
             let begin = Instant::now();
             let body = Full::new(Bytes::from(body.clone()));
-            let response = raw_body(&daemon.clients[0], path, headers, body).await;
+            let response = raw_body(daemon.address(), path, headers, body).await;
             assert!(response.0 == *code && response.1.starts_with(text), "{what}: {response:?}");
             assert!(begin.elapsed() < WAIT_MAX / 6, "{what}: {:?}", begin.elapsed());
         }
     });
-    quiet_end(daemon);
+    run(quiet_end(&mut daemon));
 }
 
 /// Returns a body with these bytes that never ends.
@@ -280,7 +279,7 @@ fn endless(
 #[test]
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn a_deadline_ends_a_call_whose_message_never_comes_to_its_end() {
-    let daemon = Daemon::start(&[]);
+    let mut daemon = run(start_daemon(&[]));
     let late: (&[(&str, &[u8])], _) =
         (&[("grpc-timeout", b"200m")], (4, "context deadline exceeded".to_owned()));
     run(async {
@@ -289,7 +288,7 @@ fn a_deadline_ends_a_call_whose_message_never_comes_to_its_end() {
                 ["/etcdserverpb.KV/Range", "/etcdserverpb.KV/RangeStream", "/etcdserverpb.Watch/Watch"]
             {
                 let begin = Instant::now();
-                let response = raw_body(&daemon.clients[0], path, late.0, endless(begun)).await;
+                let response = raw_body(daemon.address(), path, late.0, endless(begun)).await;
                 assert_eq!(response, late.1, "{path} after {begun:?}");
                 assert!(begin.elapsed() < WAIT_MAX / 6, "{path} after {begun:?}: {:?}", begin.elapsed());
             }
@@ -299,11 +298,11 @@ fn a_deadline_ends_a_call_whose_message_never_comes_to_its_end() {
             [(b"\x09\0\0\0\0", 13), (b"\0\x80\0\0\0", 8), (b"\0\0\0\0\x02\x0a\xff", 13)];
         for (begun, code) in wrong {
             let (found, text) =
-                raw_body(&daemon.clients[0], "/etcdserverpb.KV/Range", &[], endless(begun)).await;
+                raw_body(daemon.address(), "/etcdserverpb.KV/Range", &[], endless(begun)).await;
             assert_eq!(found, code, "{begun:?}: {text}");
         }
     });
-    quiet_end(daemon);
+    run(quiet_end(&mut daemon));
 }
 
 fn mode(path: &Path) -> u32 {
@@ -323,11 +322,11 @@ fn below(dir: &Path, found: &mut Vec<std::path::PathBuf>) {
 
 #[test]
 fn what_a_member_writes_is_its_owners_alone() {
-    let daemon = Daemon::start(&[]);
+    let daemon = run(start_daemon(&[]));
     run(async {
         let put = pb::PutRequest { key: "k".into(), ..Default::default() };
-        daemon.kv().await.put(put).await.expect("put");
-        daemon.maintenance().await.defragment(pb::DefragmentRequest {}).await.expect("a checkpoint");
+        daemon.client().await.kv.put(put).await.expect("put");
+        daemon.client().await.maintenance.defragment(pb::DefragmentRequest {}).await.expect("a checkpoint");
     });
     let data = daemon.data_dir();
     let mut all = vec![data.clone()];
@@ -342,15 +341,16 @@ fn what_a_member_writes_is_its_owners_alone() {
 // rule: DD-1
 #[test]
 fn a_data_directory_that_others_can_read_is_told_and_what_is_in_it_is_closed() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let data = dir.path().join("data");
+    let mut daemon = idle_daemon(&[]);
+    let data = daemon.data_dir();
     for made in [&data, &data.join("member")] {
         std::fs::create_dir(made).expect("made");
         std::fs::set_permissions(made, std::fs::Permissions::from_mode(0o777)).expect("opened");
     }
-    let daemon = Daemon::start_in(dir, &[]);
+    run(daemon.restart());
     assert!(daemon.has_logged("check file permission"));
     assert_eq!((mode(&data), mode(&data.join("member"))), (0o777, 0o700));
-    let line = daemon.log.iter().find(|line| line["msg"] == "check file permission").expect("it was said");
+    let line =
+        daemon.lines().iter().find(|line| line["msg"] == "check file permission").expect("it was said");
     assert_eq!(line["path"], data.display().to_string());
 }

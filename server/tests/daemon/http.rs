@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Tests the plain HTTP paths, answer by answer.
 
-use crate::support::{Daemon, run};
+use crate::support::{run, start_daemon};
+use cairn_tests::server::Listener;
 use std::collections::BTreeMap;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -48,8 +49,8 @@ const TEXT: &str = "text/plain; charset=utf-8";
 #[test]
 fn the_client_port_answers_as_etcds_does() {
     run(async {
-        let daemon = Daemon::start(&[]);
-        let address = &daemon.clients[0];
+        let daemon = start_daemon(&[]).await;
+        let address = daemon.address();
         for (path, status, content_type, body) in [
             ("/health", 200, TEXT, "{\"health\":\"true\",\"reason\":\"\"}"),
             ("/health?serializable=true&exclude=NOSPACE", 200, TEXT, "{\"health\":\"true\",\"reason\":\"\"}"),
@@ -102,10 +103,10 @@ fn the_client_port_answers_as_etcds_does() {
 #[test]
 fn an_alarm_is_unhealthy_and_ready() {
     run(async {
-        let daemon = Daemon::start(&["--quota-backend-bytes=1"]);
+        let daemon = start_daemon(&["--quota-backend-bytes=1"]).await;
         let put = cairn_proto::etcdserverpb::PutRequest { key: "k".into(), ..Default::default() };
-        daemon.kv().await.put(put).await.expect_err("full");
-        let address = &daemon.clients[0];
+        daemon.client().await.kv.put(put).await.expect_err("full");
+        let address = daemon.address();
         let response = get(address, "/health").await;
         assert_eq!(
             (response.status, response.body.as_str()),
@@ -126,8 +127,8 @@ fn an_alarm_is_unhealthy_and_ready() {
 fn hosts_and_origins_are_checked_when_they_are_listed() {
     run(async {
         let flags = ["--host-whitelist=good.example,127.0.0.1", "--cors=http://good.example:80"];
-        let daemon = Daemon::start(&flags);
-        let address = &daemon.clients[0];
+        let daemon = start_daemon(&flags).await;
+        let address = daemon.address();
         let response = request(address, "GET", "/version", "host: evil.example:2379\r\n").await;
         assert_eq!(response.status, 421);
         assert!(
@@ -162,7 +163,7 @@ fn the_peer_port_answers_what_one_member_has() {
         let socket = tempfile::tempdir().expect("a directory");
         let path = socket.path().join("peer.sock");
         let url = format!("--listen-peer-urls=unix://{}", path.display());
-        let daemon = Daemon::start(&[&url, "--name=m1", "--initial-cluster=m1=http://localhost:2380"]);
+        let daemon = start_daemon(&[&url, "--name=m1", "--initial-cluster=m1=http://localhost:2380"]).await;
         let response = |request: &'static str| {
             let path = path.clone();
             async move {
@@ -201,11 +202,12 @@ fn plain_paths_can_have_listeners_of_their_own() {
         let dir = tempfile::tempdir().expect("a directory");
         let metrics = dir.path().join("metrics.sock");
         let metrics_url = format!("--listen-metrics-urls=unix://{}", metrics.display());
-        let daemon = Daemon::start(&["--listen-client-http-urls=http://127.0.0.1:0", &metrics_url]);
-        let [grpc, http] = &daemon.clients[..] else { panic!("{:?}", daemon.clients) };
+        let daemon = start_daemon(&["--listen-client-http-urls=http://127.0.0.1:0", &metrics_url]).await;
+        let addresses = daemon.addresses(Listener::Client);
+        let [grpc, http] = addresses[..] else { panic!("{addresses:?}") };
         assert_eq!(get(http, "/health").await.status, 200);
         let put = cairn_proto::etcdserverpb::PutRequest { key: "k".into(), ..Default::default() };
-        daemon.kv().await.put(put).await.expect("gRPC on its own port");
+        daemon.client().await.kv.put(put).await.expect("gRPC on its own port");
         let mut plain = TcpStream::connect(grpc).await.expect("it listens");
         plain.write_all(b"GET /health HTTP/1.1\r\nhost: x\r\n\r\n").await.expect("sent");
         let mut bytes = Vec::new();

@@ -3,11 +3,12 @@
 
 use crate::{
     members::{self, Members},
-    support::{Daemon, run},
+    support::{default_channel, idle_daemon, run, start_daemon},
 };
 use cairn_etcd::EtcdDatabase;
-use cairn_proto::etcdserverpb as pb;
+use cairn_proto::etcdserverpb::{self as pb, maintenance_client::MaintenanceClient};
 use cairn_tests::request::{all_keys, put};
+use cairn_tests::server::Server;
 use rustix::process::Signal;
 use sha2::{Digest as _, Sha256};
 use std::{ffi::OsString, fs, process::ExitCode};
@@ -18,13 +19,19 @@ const KEYS: usize = 300;
 #[test]
 fn a_snapshot_is_an_image_of_etcds_database_in_pieces_and_its_checksum() {
     run(async {
-        let daemon = Daemon::start(&[]);
-        let mut kv = daemon.kv().await;
+        let daemon = start_daemon(&[]).await;
+        let mut kv = daemon.client().await.kv;
         for n in 0..KEYS {
             kv.put(put(format!("key-{n}"), vec![7; 500])).await.expect("put");
         }
-        let mut stream =
-            daemon.maintenance().await.snapshot(pb::SnapshotRequest {}).await.expect("begins").into_inner();
+        let mut stream = daemon
+            .client()
+            .await
+            .maintenance
+            .snapshot(pb::SnapshotRequest {})
+            .await
+            .expect("begins")
+            .into_inner();
         let mut messages = Vec::new();
         while let Some(message) = stream.message().await.expect("goes on") {
             messages.push(message);
@@ -50,12 +57,12 @@ fn a_snapshot_is_an_image_of_etcds_database_in_pieces_and_its_checksum() {
 #[test]
 fn a_caller_that_leaves_ends_its_snapshot_and_others_get_theirs() {
     run(async {
-        let daemon = Daemon::start(&[]);
-        let mut kv = daemon.kv().await;
+        let daemon = start_daemon(&[]).await;
+        let mut kv = daemon.client().await.kv;
         for n in 0..20 {
             kv.put(put(format!("key-{n}"), vec![7; 400_000])).await.expect("put");
         }
-        let mut maintenance = daemon.maintenance().await;
+        let mut maintenance = MaintenanceClient::new(default_channel(&daemon).await);
         for _ in 0..20 {
             let mut stream = maintenance.snapshot(pb::SnapshotRequest {}).await.expect("begins").into_inner();
             stream.message().await.expect("goes on").expect("a first message");
@@ -63,9 +70,15 @@ fn a_caller_that_leaves_ends_its_snapshot_and_others_get_theirs() {
     });
 }
 
-async fn image_of(daemon: &Daemon) -> Vec<u8> {
-    let mut stream =
-        daemon.maintenance().await.snapshot(pb::SnapshotRequest {}).await.expect("begins").into_inner();
+async fn image_of(daemon: &Server) -> Vec<u8> {
+    let mut stream = daemon
+        .client()
+        .await
+        .maintenance
+        .snapshot(pb::SnapshotRequest {})
+        .await
+        .expect("begins")
+        .into_inner();
     let mut image = Vec::new();
     while let Some(message) = stream.message().await.expect("goes on") {
         image.extend(message.blob);
@@ -76,28 +89,34 @@ async fn image_of(daemon: &Daemon) -> Vec<u8> {
 #[test]
 fn a_daemon_on_a_restored_snapshot_has_the_keys_revisions_and_leases_of_that_moment() {
     run(async {
-        let source = Daemon::start(&[]);
+        let source = start_daemon(&[]).await;
         let grant = pb::LeaseGrantRequest { id: 7, ttl: 600 };
-        source.lease().await.lease_grant(grant).await.expect("granted");
-        let mut kv = source.kv().await;
+        source.client().await.lease.lease_grant(grant).await.expect("granted");
+        let mut kv = source.client().await.kv;
         kv.put(put("plain", "old")).await.expect("put");
         kv.put(put("plain", "new")).await.expect("put");
         kv.put(pb::PutRequest { lease: grant.id, ..put("leased", "v") }).await.expect("put");
         let saved = kv.range(all_keys()).await.expect("listed").into_inner().kvs;
-        let snapshot = source.path().join("snapshot.db");
+        let snapshot = source.dir().join("snapshot.db");
         fs::write(&snapshot, image_of(&source).await).expect("written");
         kv.put(put("later", "v")).await.expect("put");
 
-        let dir = tempfile::tempdir().expect("a directory");
+        let mut restored = idle_daemon(&[]);
         let restore: [OsString; 4] =
-            ["engine".into(), "restore".into(), snapshot.into(), dir.path().join("data").into()];
+            ["engine".into(), "restore".into(), snapshot.into(), restored.data_dir().into()];
         let restoring = tokio::task::spawn_blocking(|| cairn_engine_tool::run(restore));
         assert_eq!(restoring.await.expect("no panic"), ExitCode::SUCCESS);
 
-        let restored = Daemon::start_in(dir, &[]);
-        let mut kv = restored.kv().await;
+        restored.restart().await;
+        let mut kv = restored.client().await.kv;
         assert_eq!(kv.range(all_keys()).await.expect("listed").into_inner().kvs, saved);
-        restored.lease().await.lease_revoke(pb::LeaseRevokeRequest { id: grant.id }).await.expect("revoked");
+        restored
+            .client()
+            .await
+            .lease
+            .lease_revoke(pb::LeaseRevokeRequest { id: grant.id })
+            .await
+            .expect("revoked");
         let left = kv.range(all_keys()).await.expect("listed").into_inner().kvs;
         assert_eq!(Vec::from_iter(left.iter().map(|pair| &pair.key[..])), [b"plain"]);
     });
@@ -107,8 +126,8 @@ fn a_daemon_on_a_restored_snapshot_has_the_keys_revisions_and_leases_of_that_mom
 fn an_image_of_values_of_4_kb_is_little_larger_than_they_are() {
     const VALUE_BYTES: usize = 4096;
     run(async {
-        let daemon = Daemon::start(&[]);
-        let mut kv = daemon.kv().await;
+        let daemon = start_daemon(&[]).await;
+        let mut kv = daemon.client().await.kv;
         for n in 0..KEYS {
             kv.put(put(format!("key-{n}"), vec![n as u8; VALUE_BYTES])).await.expect("put");
         }
@@ -127,7 +146,7 @@ fn a_follower_catches_up_before_its_snapshot_and_still_sends_one_without_a_quoru
     const LAST_KEY: &str = "the last acknowledged key";
     let has_last_key = |image: Vec<u8>| String::from_utf8_lossy(&image).contains(LAST_KEY);
     members::run(async {
-        let mut members = Members::start(3, &[]);
+        let mut members = Members::start(3, &[]).await;
         let leader = members.leader().await;
         let (follower, mut kv) = ((leader + 1) % 3, members.urls(leader).kv().await);
         members.member(follower).signal(Signal::STOP);

@@ -6,10 +6,11 @@
 use crate::{
     certs::files,
     proxies::{self, Watch, create},
-    support::{Daemon, assert_hidden, run, run_to_end, until},
+    support::{assert_hidden, everything, run, run_to_end, start_daemon, until},
 };
 use cairn_proto::etcdserverpb::{self as pb, auth_client::AuthClient};
 use cairn_tests::request::with_token;
+use cairn_tests::server::Server;
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 use std::path::Path;
 use tonic::{Code, transport::Channel};
@@ -40,9 +41,9 @@ async fn log_in(auth: &mut AuthClient<Channel>) -> Result<String, tonic::Status>
 }
 
 /// Returns the result of a put with this token.
-async fn put(daemon: &Daemon, token: &str) -> Result<(), (u32, String)> {
+async fn put(daemon: &Server, token: &str) -> Result<(), (u32, String)> {
     let put = with_token(token, pb::PutRequest { key: "k".into(), ..Default::default() });
-    let response = daemon.kv().await.put(put).await;
+    let response = daemon.client().await.kv.put(put).await;
     response.map(|_| ()).map_err(|status| (status.code() as u32, status.message().to_owned()))
 }
 
@@ -55,10 +56,10 @@ fn a_token_is_good_until_rights_change_or_it_ends_and_over_a_restart() {
     let dir = tempfile::tempdir().expect("a directory");
     let (private, public) = keys(dir.path());
     let flag = |ttl: &str| format!("--auth-token=jwt,sign-method=ES256,{private},{public},ttl={ttl}");
-    let daemon = Daemon::start(&["--bcrypt-cost=4", &flag("5m")]);
+    let mut daemon = run(start_daemon(&["--bcrypt-cost=4", &flag("5m")]));
     assert!(!daemon.has_logged("simple token is not cryptographically signed"));
     let token = run(async {
-        let mut auth = AuthClient::new(daemon.channel().await);
+        let mut auth = daemon.client().await.auth;
         enable(&mut auth).await;
         let old = log_in(&mut auth).await.expect("logged in");
         assert_eq!(old.split('.').count(), 3, "{old}");
@@ -73,10 +74,12 @@ fn a_token_is_good_until_rights_change_or_it_ends_and_over_a_restart() {
         assert_eq!(put(&daemon, &false_one).await, Err((16, INVALID.into())));
         token
     });
-    let daemon = Daemon::start_in(daemon.stop(), &["--bcrypt-cost=4", &flag("1s")]);
     run(async {
+        daemon.stop().await;
+        daemon.give([flag("1s")]);
+        daemon.restart().await;
         assert_eq!(put(&daemon, &token).await, Ok(()), "nobody has to remember it");
-        let short = log_in(&mut AuthClient::new(daemon.channel().await)).await.expect("logged in");
+        let short = log_in(&mut daemon.client().await.auth).await.expect("logged in");
         until(async || {
             let told = put(&daemon, &short).await;
             assert!(matches!(&told, Ok(()) | Err((16, _))), "{told:?}");
@@ -92,11 +95,13 @@ fn a_token_is_good_until_rights_change_or_it_ends_and_over_a_restart() {
 fn a_watch_stream_whose_token_is_outdated_takes_new_watchers_or_ends_as_unavailable() {
     let dir = tempfile::tempdir().expect("a directory");
     let (private, _) = keys(dir.path());
-    let daemon =
-        Daemon::start(&["--bcrypt-cost=4", &format!("--auth-token=jwt,sign-method=ES256,{private},ttl=4s")]);
-    let proxy = proxies::start("grpc-proxy", &["--endpoints", &daemon.url()]);
+    let daemon = run(start_daemon(&[
+        "--bcrypt-cost=4",
+        &format!("--auth-token=jwt,sign-method=ES256,{private},ttl=4s"),
+    ]));
+    let proxy = run(proxies::start("grpc-proxy", &["--endpoints", &daemon.url()]));
     run(async {
-        let mut auth = AuthClient::new(daemon.channel().await);
+        let mut auth = daemon.client().await.auth;
         enable(&mut auth).await;
         let token = log_in(&mut auth).await.expect("logged in");
         let go_client = [("client-api-version", "3.7")];
@@ -139,27 +144,29 @@ fn who_has_the_public_key_alone_takes_tokens_and_gives_none() {
     let dir = tempfile::tempdir().expect("a directory");
     let (private, public) = keys(dir.path());
     let signing = format!("--auth-token=jwt,sign-method=ES256,{private}");
-    let daemon = Daemon::start(&["--bcrypt-cost=4", &signing]);
+    let mut daemon = run(start_daemon(&["--bcrypt-cost=4", &signing]));
     let token = run(async {
-        let mut auth = AuthClient::new(daemon.channel().await);
+        let mut auth = daemon.client().await.auth;
         enable(&mut auth).await;
         log_in(&mut auth).await.expect("logged in")
     });
     let verifying = format!("--auth-token=jwt,sign-method=ES256,{public}");
-    let daemon = Daemon::start_in(daemon.stop(), &["--bcrypt-cost=4", &verifying]);
     run(async {
+        daemon.stop().await;
+        daemon.give([verifying]);
+        daemon.restart().await;
         assert_eq!(put(&daemon, &token).await, Ok(()));
-        let refused = log_in(&mut AuthClient::new(daemon.channel().await)).await.expect_err("it cannot sign");
+        let refused = log_in(&mut daemon.client().await.auth).await.expect_err("it cannot sign");
         assert_eq!(
             (refused.code() as u32, refused.message()),
             (2, "auth: token signing attempted with verify-only key")
         );
-        let mut lease = daemon.lease().await;
+        let mut lease = daemon.client().await.lease;
         let grant = with_token(&token, pb::LeaseGrantRequest { ttl: 1, id: 7 });
         lease.lease_grant(grant).await.expect("granted");
         until(async || {
             let leases =
-                daemon.lease().await.lease_leases(with_token(&token, pb::LeaseLeasesRequest {})).await;
+                daemon.client().await.lease.lease_leases(with_token(&token, pb::LeaseLeasesRequest {})).await;
             leases.expect("listed").into_inner().leases.is_empty().then_some(())
         })
         .await;
@@ -198,9 +205,9 @@ fn changed_keys_are_taken_up() {
     let dir = tempfile::tempdir().expect("a directory");
     let (private, _) = keys(dir.path());
     let flag = format!("--auth-token=jwt,sign-method=ES256,{private}");
-    let mut daemon = Daemon::start(&["--bcrypt-cost=4", &flag]);
+    let mut daemon = run(start_daemon(&["--bcrypt-cost=4", &flag]));
     run(async {
-        let mut auth = AuthClient::new(daemon.channel().await);
+        let mut auth = daemon.client().await.auth;
         enable(&mut auth).await;
         let old = log_in(&mut auth).await.expect("logged in");
         keys(dir.path());
@@ -208,7 +215,7 @@ fn changed_keys_are_taken_up() {
         let fresh = log_in(&mut auth).await.expect("logged in");
         assert_eq!(put(&daemon, &fresh).await, Ok(()));
     });
-    daemon.wait_for("loaded changed keys of tokens");
+    run(daemon.wait_for("loaded changed keys of tokens"));
 }
 
 #[test]
@@ -217,9 +224,9 @@ fn tokens_and_keys_are_in_no_line_of_the_log_and_in_no_file() {
     let files = files(dir.path());
     let secret = "a key that is to be seen nowhere";
     let flag = format!("--auth-token=jwt,sign-method=HS256,priv-key={}", files.put("secret", secret));
-    let daemon = Daemon::start(&["--bcrypt-cost=4", "--log-level=debug", &flag]);
+    let mut daemon = run(start_daemon(&["--bcrypt-cost=4", "--log-level=debug", &flag]));
     let token = run(async {
-        let mut auth = AuthClient::new(daemon.channel().await);
+        let mut auth = daemon.client().await.auth;
         enable(&mut auth).await;
         let token = log_in(&mut auth).await.expect("logged in");
         assert_eq!(put(&daemon, &token).await, Ok(()));
@@ -227,12 +234,11 @@ fn tokens_and_keys_are_in_no_line_of_the_log_and_in_no_file() {
         token
     });
     // A crash must not write the secrets either, so the limit for core dumps is too small for one.
-    let limits = std::fs::read_to_string(format!("/proc/{}/limits", daemon.pid_number())).expect("it runs");
+    let limits =
+        std::fs::read_to_string(format!("/proc/{}/limits", daemon.pid().as_raw_pid())).expect("it runs");
     let limit = limits.lines().find_map(|line| line.strip_prefix("Max core file size")).expect("a limit");
     assert!(["0", "1"].contains(&limit.split_whitespace().next().expect("a number")), "{limit}");
-    let mut daemon = daemon;
-    daemon.signal(rustix::process::Signal::TERM);
-    daemon.wait();
+    run(daemon.stop());
     let signature = token.rsplit('.').next().expect("three parts");
-    assert_hidden(&daemon.everything(&[]), &[secret, &token, signature]);
+    assert_hidden(&everything(&daemon, &[]), &[secret, &token, signature]);
 }

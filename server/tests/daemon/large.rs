@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Tests keys and values of the largest allowed size, through the server and after a restart.
 
-use crate::support::{Daemon, run};
+use crate::support::{run, start_daemon};
 use bytes::Bytes;
 use cairn_proto::{etcdserverpb as pb, mvccpb::KeyValue};
+use cairn_tests::server::Server;
 use pb::{
     kv_client::KvClient,
     range_request::{SortOrder, SortTarget},
@@ -39,10 +40,10 @@ async fn check(kv: &mut KvClient<Channel>, pairs: &[(Bytes, Bytes)]) {
 fn a_pair_may_be_as_large_as_a_request_whatever_of_it_is_the_key() {
     run(async {
         for (limit, flags) in [(1_572_864, &[][..]), (16 << 20, &["--max-request-bytes=16777216"][..])] {
-            let daemon = Daemon::start(flags);
+            let mut daemon = start_daemon(flags).await;
             // On a busy machine this takes longer than a connection may stay without its preface.
             let pairs = [0, 2, 1].map(|of| pair(limit - ENVELOPE_BYTES, of));
-            let mut kv = daemon.kv().await;
+            let mut kv = daemon.client().await.kv;
             for (key, value) in &pairs {
                 let put = pb::PutRequest { key: key.clone(), value: value.clone(), ..Default::default() };
                 kv.put(put.clone()).await.expect("a request within the limit");
@@ -52,8 +53,9 @@ fn a_pair_may_be_as_large_as_a_request_whatever_of_it_is_the_key() {
                 assert_eq!(told, (Code::InvalidArgument, "etcdserver: request is too large"));
             }
             check(&mut kv, &pairs).await;
-            let daemon = Daemon::start_in(daemon.stop(), flags);
-            let mut kv = daemon.kv().await;
+            daemon.stop().await;
+            daemon.restart().await;
+            let mut kv = daemon.client().await.kv;
             check(&mut kv, &pairs).await;
             let all = pb::DeleteRangeRequest { key: "a".into(), range_end: "b".into(), ..Default::default() };
             assert_eq!(kv.delete_range(all).await.expect("deletes").into_inner().deleted, 3);
@@ -61,16 +63,16 @@ fn a_pair_may_be_as_large_as_a_request_whatever_of_it_is_the_key() {
     });
 }
 
-async fn put_mib(daemon: &Daemon, mib: usize) {
-    let mut kv = daemon.kv().await;
+async fn put_mib(daemon: &Server, mib: usize) {
+    let mut kv = daemon.client().await.kv;
     let put = pb::PutRequest { key: "k".into(), value: vec![7; 1 << 20].into(), ..Default::default() };
     for _ in 0..mib {
         kv.put(put.clone()).await.expect("put");
     }
 }
 
-async fn check_log_after_defragment(daemon: &Daemon) {
-    daemon.maintenance().await.defragment(pb::DefragmentRequest {}).await.expect("folded");
+async fn check_log_after_defragment(daemon: &Server) {
+    daemon.client().await.maintenance.defragment(pb::DefragmentRequest {}).await.expect("folded");
     let files = std::fs::read_dir(daemon.data_dir().join("member/wal")).expect("a log").flatten();
     let segments = files.filter(|file| file.path().extension().is_some_and(|end| end == "wal"));
     let bytes: u64 = segments.map(|file| file.metadata().map_or(0, |file| file.len())).sum();
@@ -83,7 +85,7 @@ fn the_only_member_keeps_no_large_log_for_followers() {
     run(async {
         // One load lies just below the size at which the log counts as large, and one above it.
         for mib in [62, 80] {
-            let daemon = Daemon::start(&[]);
+            let daemon = start_daemon(&[]).await;
             put_mib(&daemon, mib).await;
             check_log_after_defragment(&daemon).await;
         }
@@ -94,9 +96,10 @@ fn the_only_member_keeps_no_large_log_for_followers() {
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn the_log_of_earlier_runs_counts_towards_a_large_log() {
     run(async {
-        let daemon = Daemon::start(&[]);
+        let mut daemon = start_daemon(&[]).await;
         put_mib(&daemon, 40).await;
-        let daemon = Daemon::start_in(daemon.stop(), &[]);
+        daemon.stop().await;
+        daemon.restart().await;
         put_mib(&daemon, 25).await;
         check_log_after_defragment(&daemon).await;
     });
@@ -155,11 +158,11 @@ fn expected(pairs: &[KeyValue], r: &pb::RangeRequest) -> (Vec<KeyValue>, i64, bo
 #[test]
 fn large_answers_are_whole_however_they_are_made_and_sent() {
     run(async {
-        let daemon = Daemon::start(&[]);
-        let mut kv = daemon.kv().await;
+        let daemon = start_daemon(&[]).await;
+        let mut kv = daemon.client().await.kv;
         let pairs = fill(&mut kv).await;
         let mut revision = PAIRS as i64 + 1;
-        let packed = daemon.kv().await.send_compressed(CompressionEncoding::Gzip);
+        let packed = daemon.client().await.kv.send_compressed(CompressionEncoding::Gzip);
         for mut kv in [kv, packed.accept_compressed(CompressionEncoding::Gzip)] {
             for request in ranges() {
                 let response = kv.range(request.clone()).await.expect("read").into_inner();

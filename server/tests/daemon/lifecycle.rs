@@ -3,7 +3,7 @@
 
 use crate::{
     http,
-    support::{Daemon, WAIT_MAX, run, run_to_end},
+    support::{WAIT_MAX, idle_daemon, kill_running, run, run_to_end, spawn_daemon, start_daemon, until},
 };
 use cairn_engine::{
     inspect,
@@ -12,6 +12,7 @@ use cairn_engine::{
 use cairn_mvcc::{InspectedStore, SCHEMA};
 use cairn_proto::{etcdserverpb as pb, mvccpb::KeyValue};
 use cairn_tests::request::put;
+use cairn_tests::server::Listener;
 use futures_util::stream;
 use prost::Message as _;
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, prlimit};
@@ -37,11 +38,11 @@ fn last(err: &str) -> [String; 3] {
 #[test]
 fn a_signal_ends_streams_answers_requests_and_loses_nothing() {
     run(async {
-        let mut daemon = Daemon::start(&[]);
-        daemon.kv().await.put(put("k", "v")).await.expect("put");
+        let mut daemon = start_daemon(&[]).await;
+        daemon.client().await.kv.put(put("k", "v")).await.expect("put");
         let requests = stream::pending::<pb::WatchRequest>();
-        let mut watch = daemon.watch().await.watch(requests).await.expect("open").into_inner();
-        let mut lock = daemon.lock().await;
+        let mut watch = daemon.client().await.watch.watch(requests).await.expect("open").into_inner();
+        let mut lock = daemon.client().await.lock;
         let held = cairn_proto::v3lockpb::LockRequest { name: "l".into(), lease: 0 };
         lock.lock(held.clone()).await.expect("free");
         let waiting = tokio::spawn(async move { lock.lock(held).await });
@@ -51,19 +52,15 @@ fn a_signal_ends_streams_answers_requests_and_loses_nothing() {
         assert_eq!((error.code(), error.message()), (Code::Unavailable, "etcdserver: server stopped"));
         drop(watch);
         assert_eq!(waiting.await.expect("no panic").expect_err("given up").code(), Code::Unavailable);
-        let status = tokio::task::spawn_blocking(move || {
-            let status = daemon.wait();
-            (status, daemon)
-        });
-        let (status, daemon) = status.await.expect("no panic");
+        let status = daemon.ended().await;
         assert_eq!(status.signal(), Some(Signal::TERM.as_raw()), "{status:?}");
         assert!(begin.elapsed() < cairn::daemon::STOP_LIMIT, "{:?}", begin.elapsed());
         for line in ["received signal; shutting down", "closing etcd server", "closed etcd server"] {
             assert!(daemon.has_logged(line), "{line}");
         }
-        let again = Daemon::start_in(daemon.stop_ended(), &[]);
+        daemon.restart().await;
         let get = pb::RangeRequest { key: "k".into(), ..Default::default() };
-        assert_eq!(again.kv().await.range(get).await.expect("read").into_inner().kvs[0].value, "v");
+        assert_eq!(daemon.client().await.kv.range(get).await.expect("read").into_inner().kvs[0].value, "v");
     });
 }
 
@@ -80,8 +77,8 @@ fn newest_checkpoint(data_dir: &Path) -> InspectedStore {
 fn after_a_clean_stop_the_newest_checkpoint_holds_all_that_was_answered() {
     run(async {
         const KEYS: i64 = 200;
-        let mut daemon = Daemon::start(&[]);
-        let mut kv = daemon.kv().await;
+        let mut daemon = start_daemon(&[]).await;
+        let mut kv = daemon.client().await.kv;
         let (mut answered, mut signalled) = (0, false);
         // The member answers requests until it has stopped.
         let last = loop {
@@ -99,7 +96,7 @@ fn after_a_clean_stop_the_newest_checkpoint_holds_all_that_was_answered() {
             }
         };
         drop(kv);
-        assert_eq!(daemon.wait().signal(), Some(Signal::TERM.as_raw()));
+        assert_eq!(daemon.ended().await.signal(), Some(Signal::TERM.as_raw()));
         let stored = newest_checkpoint(&daemon.data_dir());
         for number in last - KEYS + 1..=last {
             let key = format!("{}", number % KEYS);
@@ -116,9 +113,9 @@ fn after_a_clean_stop_the_newest_checkpoint_holds_all_that_was_answered() {
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn a_member_whose_data_directory_is_removed_stops_within_half_a_minute_and_says_so() {
     for writes in [true, false] {
-        let mut daemon = Daemon::start(&[]);
+        let mut daemon = run(start_daemon(&[]));
         let begin = run(async {
-            let mut kv = daemon.kv().await;
+            let mut kv = daemon.client().await.kv;
             kv.put(put("k", "v")).await.expect("put");
             let begin = Instant::now();
             // The member may make a file there at the same moment.
@@ -130,9 +127,9 @@ fn a_member_whose_data_directory_is_removed_stops_within_half_a_minute_and_says_
             while writes && kv.put(large.clone()).await.is_ok() {}
             begin
         });
-        assert_eq!(daemon.wait().code(), Some(4), "{:#?}", daemon.log);
+        assert_eq!(run(daemon.ended()).code(), Some(4), "{:#?}", daemon.lines());
         assert!(begin.elapsed() < Duration::from_secs(30), "{:?}", begin.elapsed());
-        let last = daemon.log.last().expect("a line")["msg"].as_str().expect("text");
+        let last = daemon.lines().last().expect("a line")["msg"].as_str().expect("text");
         let removed = format!("the member stopped: {}/member/", daemon.data_dir().display());
         let says = last.starts_with(&removed) && last.contains(" was removed while the member ran: ");
         assert!(says, "{last}");
@@ -143,15 +140,15 @@ fn a_member_whose_data_directory_is_removed_stops_within_half_a_minute_and_says_
 #[test]
 fn a_second_signal_ends_it_at_once() {
     run(async {
-        let mut daemon = Daemon::start(&[]);
+        let mut daemon = start_daemon(&[]).await;
         // A client that keeps its stream open delays the end after the first signal.
-        let mut held = tokio::net::TcpStream::connect(&daemon.clients[0]).await.expect("it listens");
+        let mut held = tokio::net::TcpStream::connect(daemon.address()).await.expect("it listens");
         tokio::io::AsyncWriteExt::write_all(&mut held, b"GET /health HTTP/1.1\r\n").await.expect("sent");
-        http::get(&daemon.clients[0], "/health").await;
+        http::get(daemon.address(), "/health").await;
         daemon.signal(Signal::INT);
-        daemon.wait_for("closing etcd server");
+        daemon.wait_for("closing etcd server").await;
         daemon.signal(Signal::INT);
-        let status = tokio::task::spawn_blocking(move || daemon.wait()).await.expect("no panic");
+        let status = daemon.ended().await;
         assert_eq!(status.signal(), Some(Signal::INT.as_raw()), "{status:?}");
         drop(held);
     });
@@ -162,16 +159,17 @@ fn a_second_signal_ends_it_at_once() {
 #[test]
 fn it_says_what_it_is_and_when_it_is_ready() {
     run(async {
-        let daemon = Daemon::start(&["--snapshot-count=7", "--log-level=debug"]);
-        let said = |message: &str| daemon.log.iter().position(|line| line["msg"] == message).expect(message);
+        let daemon = start_daemon(&["--snapshot-count=7", "--log-level=debug"]).await;
+        let said =
+            |message: &str| daemon.lines().iter().position(|line| line["msg"] == message).expect(message);
         assert!(said("flag has no effect") < said("starting an etcd server"));
         assert!(said("starting an etcd server") < said("ready to serve client requests"));
-        let configuration = &daemon.log[said("starting an etcd server")];
+        let configuration = &daemon.lines()[said("starting an etcd server")];
         assert_eq!(configuration["etcd-version"], "3.7.1");
         assert_eq!(configuration["quota-backend-bytes"], 2_147_483_648u64);
-        assert_eq!(daemon.log[said("flag has no effect")]["level"], "warn");
+        assert_eq!(daemon.lines()[said("flag has no effect")]["level"], "warn");
         // rule: AU-30
-        assert_eq!(daemon.log[said("simple token is not cryptographically signed")]["level"], "warn");
+        assert_eq!(daemon.lines()[said("simple token is not cryptographically signed")]["level"], "warn");
     });
 }
 
@@ -214,7 +212,7 @@ fn mistakes_end_with_their_status_and_one_line() {
 #[test]
 fn a_directory_in_use_is_refused_at_once() {
     run(async {
-        let daemon = Daemon::start(&[]);
+        let daemon = start_daemon(&[]).await;
         let begin = Instant::now();
         let data = format!("--data-dir={}", daemon.data_dir().display());
         let flags = [
@@ -223,50 +221,50 @@ fn a_directory_in_use_is_refused_at_once() {
             "--advertise-client-urls=http://127.0.0.1:1",
             "--listen-peer-urls=http://127.0.0.1:0",
         ];
-        let (code, _, err) = run_to_end(&flags, daemon.path());
+        let (code, _, err) = run_to_end(&flags, daemon.dir());
         assert_eq!(code, Some(3), "{err}");
         let [level, message, cause] = last(&err);
         assert_eq!((&level[..], &message[..]), ("fatal", "discovery failed"));
         assert!(cause.contains("in use by another process"), "{err}");
         assert!(begin.elapsed() < WAIT_MAX / 2);
-        daemon.kv().await.put(put("k", "v")).await.expect("the first one is unharmed");
+        daemon.client().await.kv.put(put("k", "v")).await.expect("the first one is unharmed");
     });
 }
 
 // rule: DD-3
 #[test]
 fn a_directory_of_etcd_is_refused_untouched() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let data = dir.path().join("data/member/snap");
+    let mut daemon = idle_daemon(&["--take-over-etcd=false"]);
+    let data = daemon.data_dir().join("member/snap");
     std::fs::create_dir_all(&data).expect("made");
     std::fs::write(data.join("db"), b"of etcd").expect("written");
-    let wal = dir.path().join("data/member/wal");
+    let wal = daemon.data_dir().join("member/wal");
     std::fs::create_dir_all(&wal).expect("made");
     std::fs::write(wal.join("0000000000000000-0000000000000000.wal"), b"of etcd").expect("written");
-    let mut daemon = Daemon::spawn(dir, &["--take-over-etcd=false"]);
-    assert_eq!(daemon.wait().code(), Some(5), "{:#?}", daemon.log);
+    daemon.begin();
+    assert_eq!(run(daemon.ended()).code(), Some(5), "{:#?}", daemon.lines());
     assert!(daemon.has_logged("made by etcd"));
     assert_eq!(std::fs::read(data.join("db")).expect("still there"), b"of etcd");
 }
 
 #[test]
 fn a_directory_that_cannot_be_made_is_told() {
-    let dir = tempfile::tempdir().expect("a directory");
-    std::fs::write(dir.path().join("data"), b"a file").expect("written");
-    let mut daemon = Daemon::spawn(dir, &[]);
-    assert_eq!(daemon.wait().code(), Some(4), "{:#?}", daemon.log);
+    let mut daemon = idle_daemon(&[]);
+    std::fs::write(daemon.data_dir(), b"a file").expect("written");
+    daemon.begin();
+    assert_eq!(run(daemon.ended()).code(), Some(4), "{:#?}", daemon.lines());
     assert!(daemon.has_logged("cannot access data directory"));
 }
 
 #[test]
 fn a_damaged_file_is_reported_by_name() {
     run(async {
-        let daemon = Daemon::start(&[]);
-        daemon.kv().await.put(put("k", "v")).await.expect("put");
-        daemon.maintenance().await.defragment(pb::DefragmentRequest {}).await.expect("a checkpoint");
-        let dir = daemon.stop();
+        let mut daemon = start_daemon(&[]).await;
+        daemon.client().await.kv.put(put("k", "v")).await.expect("put");
+        daemon.client().await.maintenance.defragment(pb::DefragmentRequest {}).await.expect("a checkpoint");
+        daemon.stop().await;
         let mut files = Vec::new();
-        let mut left = vec![dir.path().join("data/member")];
+        let mut left = vec![daemon.data_dir().join("member")];
         while let Some(path) = left.pop() {
             for entry in std::fs::read_dir(path).expect("readable") {
                 let path = entry.expect("an entry").path();
@@ -277,10 +275,10 @@ fn a_damaged_file_is_reported_by_name() {
             let len = std::fs::metadata(file).expect("there").len() as usize;
             std::fs::write(file, vec![0x5a; len]).expect("written");
         }
-        let mut daemon = Daemon::spawn(dir, &[]);
-        let code = daemon.wait().code();
-        assert!(code == Some(6) || code == Some(5), "{code:?} {:#?}", daemon.log);
-        let last = daemon.log.last().expect("a line")["error"].as_str().expect("text").to_owned();
+        daemon.begin();
+        let code = daemon.ended().await.code();
+        assert!(code == Some(6) || code == Some(5), "{code:?} {:#?}", daemon.lines());
+        let last = daemon.lines().last().expect("a line")["error"].as_str().expect("text").to_owned();
         assert!(files.iter().any(|file| last.contains(&*file.to_string_lossy())), "{last}");
     });
 }
@@ -288,10 +286,10 @@ fn a_damaged_file_is_reported_by_name() {
 #[test]
 fn a_store_cut_from_outside_ends_the_process_with_one_line_that_names_it() {
     run(async {
-        let mut daemon = Daemon::start(&[]);
-        let mut kv = daemon.kv().await;
+        let mut daemon = start_daemon(&[]).await;
+        let mut kv = daemon.client().await.kv;
         kv.put(put("k", "v")).await.expect("put");
-        daemon.maintenance().await.defragment(pb::DefragmentRequest {}).await.expect("a checkpoint");
+        daemon.client().await.maintenance.defragment(pb::DefragmentRequest {}).await.expect("a checkpoint");
         let get = || pb::RangeRequest { key: "k".into(), ..Default::default() };
         // The first read checks its pages. Later reads trust them.
         for _ in 0..2 {
@@ -301,10 +299,12 @@ fn a_store_cut_from_outside_ends_the_process_with_one_line_that_names_it() {
         let file = std::fs::OpenOptions::new().write(true).open(&path).expect("ours");
         file.set_len(16 << 12).expect("cut");
         kv.range(get()).await.expect_err("its pages are gone");
-        let (status, rest) = daemon.wait_for_any_end();
-        assert_eq!(status.code(), Some(74), "{rest}");
-        let said: Vec<&str> = rest.lines().filter(|line| !line.starts_with('{')).collect();
-        let [line] = said[..] else { panic!("one line, not {rest}") };
+        // `ended` would refuse the last line, which is not JSON.
+        let status = until(|| std::future::ready(daemon.exit_status())).await;
+        let log = daemon.log();
+        assert_eq!(status.code(), Some(74), "{log}");
+        let said: Vec<&str> = log.lines().filter(|line| !line.starts_with('{')).collect();
+        let [line] = said[..] else { panic!("one line, not {log}") };
         assert!(line.starts_with("cairn: cannot read page "), "{line}");
         assert!(line.contains(&*path.to_string_lossy()) && line.contains("cut from outside"), "{line}");
     });
@@ -313,11 +313,10 @@ fn a_store_cut_from_outside_ends_the_process_with_one_line_that_names_it() {
 // rule: SD-11
 #[test]
 fn a_port_in_use_is_told_with_its_address_before_anything_is_made() {
-    let dir = tempfile::tempdir().expect("a directory");
     let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = taken.local_addr().expect("bound");
-    let mut daemon = Daemon::spawn(dir, &[&format!("--listen-client-urls=http://{address}")]);
-    assert_eq!(daemon.wait().code(), Some(8));
+    let mut daemon = spawn_daemon(&[&format!("--listen-client-urls=http://{address}")]);
+    assert_eq!(run(daemon.ended()).code(), Some(8));
     assert!(daemon.has_logged(&format!("listen tcp {address}: bind: address already in use")));
     assert!(!daemon.data_dir().exists());
 }
@@ -344,8 +343,8 @@ fn writes_wait_while_the_member_has_no_file_descriptor_and_then_continue() {
     // The values fill more than the first segment and its spares.
     const PUTS: i64 = 12;
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let mut daemon = Daemon::start(&[]);
-    let mut kv = runtime.block_on(daemon.kv());
+    let mut daemon = runtime.block_on(start_daemon(&[]));
+    let mut kv = runtime.block_on(daemon.client()).kv;
     runtime.block_on(kv.put(put("before", "v"))).expect("written");
 
     let maximum = getrlimit(Resource::Nofile).maximum;
@@ -356,16 +355,15 @@ fn writes_wait_while_the_member_has_no_file_descriptor_and_then_continue() {
             kv.put(put(format!("k{number}"), vec![7; 1 << 20])).await.expect("written");
         }
     });
-    daemon.wait_for("writes wait for a free file descriptor");
+    runtime.block_on(daemon.wait_for("writes wait for a free file descriptor"));
     prlimit(Some(daemon.pid()), Resource::Nofile, usual).expect("it is our child");
     runtime.block_on(writing).expect("no put has failed");
 
-    daemon.signal(Signal::KILL);
-    daemon.wait_for_any_end();
-    let daemon = Daemon::start_in(daemon.stop_ended(), &[]);
+    kill_running(&mut daemon);
+    runtime.block_on(daemon.restart());
     let count =
         pb::RangeRequest { key: "k".into(), range_end: "l".into(), count_only: true, ..Default::default() };
-    let found = runtime.block_on(async { daemon.kv().await.range(count).await });
+    let found = runtime.block_on(async { daemon.client().await.kv.range(count).await });
     assert_eq!(found.expect("a count").into_inner().count, PUTS);
 }
 
@@ -373,10 +371,9 @@ fn writes_wait_while_the_member_has_no_file_descriptor_and_then_continue() {
 #[test]
 fn unix_sockets_serve_clients_and_go_with_the_process() {
     run(async {
-        let dir = tempfile::tempdir().expect("a directory");
-        let mut daemon = Daemon::start_in(dir, &["--listen-client-urls=unix://localhost:12379"]);
-        let path = daemon.path().join("localhost:12379");
-        assert_eq!(daemon.clients, ["localhost:12379"]);
+        let mut daemon = start_daemon(&["--listen-client-urls=unix://localhost:12379"]).await;
+        let path = daemon.dir().join("localhost:12379");
+        assert_eq!(daemon.addresses(Listener::Client), ["localhost:12379"]);
         let endpoint = tonic::transport::Endpoint::from_static("http://unused");
         let connect = path.clone();
         let connector = tower::service_fn(move |_| {
@@ -388,8 +385,7 @@ fn unix_sockets_serve_clients_and_go_with_the_process() {
         });
         let channel = endpoint.connect_with_connector(connector).await.expect("it listens");
         pb::kv_client::KvClient::new(channel).put(put("k", "v")).await.expect("put");
-        daemon.signal(Signal::TERM);
-        daemon.wait();
+        daemon.stop().await;
         assert!(!path.exists());
     });
 }
@@ -400,7 +396,9 @@ fn readiness_is_told_to_the_supervisor() {
     let path = dir.path().join("notify");
     let socket = std::os::unix::net::UnixDatagram::bind(&path).expect("bound");
     socket.set_read_timeout(Some(WAIT_MAX)).expect("set");
-    let daemon = Daemon::start_with_env(&[("NOTIFY_SOCKET", path.to_str().expect("text"))]);
+    let mut daemon = idle_daemon(&[]);
+    daemon.set_env("NOTIFY_SOCKET", path.to_str());
+    run(daemon.restart());
     let mut bytes = [0; 16];
     let len = socket.recv(&mut bytes).expect("told");
     assert_eq!(&bytes[..len], b"READY=1");

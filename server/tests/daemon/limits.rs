@@ -10,7 +10,7 @@ use crate::{
     http,
     members::{MemberUrls, Members, run},
     membership, metrics,
-    support::{Daemon, raw_call, until},
+    support::{raw_call, start_daemon, until},
 };
 use cairn_core::{
     founders::{Founders, parse_initial_cluster},
@@ -28,6 +28,7 @@ use cairn_proto::{
     policy::Rpc,
 };
 use cairn_tests::request::{watch, with_token};
+use cairn_tests::server::Server;
 use futures_util::{future::join_all, stream};
 use prost::Message;
 use std::time::{Duration, Instant};
@@ -71,8 +72,8 @@ fn assert_exhausted<T>(result: Result<T, Status>, text: &str) {
     assert!(status.code() == Code::ResourceExhausted && status.message().contains(text), "{status:?}");
 }
 
-async fn assert_metrics(daemon: &Daemon, lines: &[&str]) {
-    let page = http::get(&daemon.clients[0], "/metrics").await.body;
+async fn assert_metrics(daemon: &Server, lines: &[&str]) {
+    let page = http::get(daemon.address(), "/metrics").await.body;
     for line in lines {
         assert!(page.lines().any(|shown| shown.starts_with(line)), "{line} is not in\n{page}");
     }
@@ -81,7 +82,7 @@ async fn assert_metrics(daemon: &Daemon, lines: &[&str]) {
 #[test]
 fn all_members_admit_exactly_the_keys_that_a_prefix_may_have_also_after_a_kill() {
     run(async {
-        let mut members = Members::start(3, &[]);
+        let mut members = Members::start(3, &[]).await;
         let follower = (members.leader().await + 1) % 3;
         let channel = members.urls(follower).channel().await;
         let set = || call(channel.clone(), "", &CHANGE_LIMIT, limit(Subject::prefix("a/"), 10, 0));
@@ -94,10 +95,8 @@ fn all_members_admit_exactly_the_keys_that_a_prefix_may_have_also_after_a_kill()
         refused.into_iter().for_each(|result| assert_exhausted(result, "keys under prefix \"a/\""));
         all_urls[0].kv().await.put(put("b/1", 1)).await.expect("another prefix has room");
 
-        let dirs = [0, 1, 2].map(|i| (i, members.kill(i)));
-        for (i, daemon) in dirs.map(|(i, dir)| (i, members.spawn(i, dir))) {
-            members.put_back(i, daemon.ready());
-        }
+        (0..3).for_each(|i| members.kill(i));
+        members.start_all(&[]).await;
         for urls in &all_urls {
             assert_eq!(usage(urls.channel().await).await, (10, 100));
             assert_exhausted(urls.kv().await.put(put("a/new", 1)).await, "prefix \"a/\"");
@@ -109,7 +108,7 @@ fn all_members_admit_exactly_the_keys_that_a_prefix_may_have_also_after_a_kill()
 #[test]
 fn the_first_limit_waits_for_no_member_and_a_new_member_gets_the_limits() {
     run(async {
-        let mut members = Members::start(1, &[]);
+        let mut members = Members::start(1, &[]).await;
         let (first, second) = (members.urls(0), MemberUrls::new("second"));
         let channel = first.channel().await;
         let set = || call(channel.clone(), "", &CHANGE_LIMIT, limit(Subject::prefix("a/"), 1, 0));
@@ -121,7 +120,7 @@ fn the_first_limit_waits_for_no_member_and_a_new_member_gets_the_limits() {
         let third = MemberUrls::new("third");
         membership::add(&first, &third, true).await;
         let i = members.join(third, &[]);
-        members.restart(i, tempfile::tempdir().expect("a directory"));
+        members.restart(i).await;
         assert_metrics(members.member(i), &[r#"cairn_prefix_usage{prefix="a/",resource="keys"} 1"#]).await;
     });
 }
@@ -130,8 +129,9 @@ fn the_first_limit_waits_for_no_member_and_a_new_member_gets_the_limits() {
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn a_limit_that_only_reports_counts_and_the_end_of_a_lease_makes_room() {
     run(async {
-        let daemon = Daemon::start(&[]);
-        let (channel, mut kv, subject) = (daemon.channel().await, daemon.kv().await, Subject::prefix("a/"));
+        let daemon = start_daemon(&[]).await;
+        let (channel, mut kv, subject) =
+            (daemon.client().await.channel, daemon.client().await.kv, Subject::prefix("a/"));
         let report = ChangeRequest::set(subject.clone(), None, Some(100), Some(true));
         call(channel.clone(), "", &CHANGE_LIMIT, report).await.expect("set");
         kv.put(put("a/1", 200)).await.expect("it only reports");
@@ -146,7 +146,7 @@ fn a_limit_that_only_reports_counts_and_the_end_of_a_lease_makes_room() {
         ];
         assert_metrics(&daemon, &lines).await;
         let grant = pb::LeaseGrantRequest { ttl: 2, id: 7 };
-        daemon.lease().await.lease_grant(grant).await.expect("granted");
+        daemon.client().await.lease.lease_grant(grant).await.expect("granted");
         kv.put(pb::PutRequest { lease: 7, ..put("a/1", 150) }).await.expect("it shrinks");
         until(|| async { (usage(channel.clone()).await == (0, 0)).then_some(()) }).await;
     });
@@ -156,18 +156,19 @@ fn a_limit_that_only_reports_counts_and_the_end_of_a_lease_makes_room() {
 fn a_snapshot_keeps_the_limits_and_its_restore_counts_their_keys() {
     const KEYS: u64 = KEYS_PER_COUNT as u64 + 128;
     run(async {
-        let daemon = Daemon::start(&[]);
-        let mut kv = daemon.kv().await;
+        let daemon = start_daemon(&[]).await;
+        let mut kv = daemon.client().await.kv;
         for first in (0..KEYS).step_by(128) {
             let op = |n| Some(pb::request_op::Request::RequestPut(put(format!("a/{n:05}"), 3)));
             let success = (first..first + 128).map(|n| pb::RequestOp { request: op(n) }).collect();
             kv.txn(pb::TxnRequest { success, ..Default::default() }).await.expect("written");
         }
         let set =
-            call(daemon.channel().await, "", &CHANGE_LIMIT, limit(Subject::prefix("a/"), KEYS, 0)).await;
+            call(daemon.client().await.channel, "", &CHANGE_LIMIT, limit(Subject::prefix("a/"), KEYS, 0))
+                .await;
         assert_eq!(set.expect("set").limits[0].count, KEYS);
 
-        let snapshot = daemon.maintenance().await.snapshot(pb::SnapshotRequest {}).await;
+        let snapshot = daemon.client().await.maintenance.snapshot(pb::SnapshotRequest {}).await;
         let (mut snapshot, mut image) = (snapshot.expect("begins").into_inner(), Vec::new());
         while let Some(message) = snapshot.message().await.expect("goes on") {
             image.extend(message.blob);
@@ -184,8 +185,8 @@ fn a_snapshot_keeps_the_limits_and_its_restore_counts_their_keys() {
     });
 }
 
-async fn with_users() -> (Daemon, String, String) {
-    let daemon = Daemon::start(FLAGS);
+async fn with_users() -> (Server, String, String) {
+    let daemon = start_daemon(FLAGS).await;
     let users = Users::of(&daemon, &[("alice", &[(Type::Readwrite, "a", "z")])]).await;
     let [root, alice] = ["root", "alice"].map(|name| users.tokens[name].clone());
     (daemon, root, alice)
@@ -196,9 +197,11 @@ fn limits_bring_the_families_of_metrics_that_the_page_names() {
     run(async {
         let (daemon, root, _) = with_users().await;
         for subject in [Subject::user("alice"), Subject::prefix(&b"\xff\n"[..])] {
-            call(daemon.channel().await, &root, &CHANGE_LIMIT, limit(subject, 1, 0)).await.expect("set");
+            call(daemon.client().await.channel, &root, &CHANGE_LIMIT, limit(subject, 1, 0))
+                .await
+                .expect("set");
         }
-        let mut found = metrics::families(&http::get(&daemon.clients[0], "/metrics").await.body);
+        let mut found = metrics::families(&http::get(daemon.address(), "/metrics").await.body);
         found.retain(|name, _| name.starts_with("cairn_prefix_") || name.starts_with("cairn_user_limit"));
         assert_eq!(found, metrics::rows("served with limits"));
     });
@@ -209,7 +212,7 @@ fn limits_bring_the_families_of_metrics_that_the_page_names() {
 fn requests_over_the_rate_of_a_user_wait_and_then_are_refused() {
     run(async {
         let (daemon, root, alice) = with_users().await;
-        let (channel, kv) = (daemon.channel().await, daemon.kv().await);
+        let (channel, kv) = (daemon.client().await.channel, daemon.client().await.kv);
         let rate = limit(Subject::user("alice"), 2, 0);
         let refused = call(channel.clone(), &alice, &CHANGE_LIMIT, rate.clone()).await.expect_err("not root");
         assert_eq!(refused.message(), errors::PERMISSION_DENIED.text);
@@ -236,7 +239,8 @@ fn requests_over_the_rate_of_a_user_wait_and_then_are_refused() {
 fn responses_use_up_a_rate_but_keep_alives_probes_and_the_removal_of_the_limit_pass() {
     run(async {
         let (daemon, root, _) = with_users().await;
-        let (channel, mut kv, mut leases) = (daemon.channel().await, daemon.kv().await, daemon.lease().await);
+        let (channel, mut kv, mut leases) =
+            (daemon.client().await.channel, daemon.client().await.kv, daemon.client().await.lease);
         leases
             .lease_grant(with_token(&root, pb::LeaseGrantRequest { ttl: 600, id: 7 }))
             .await
@@ -252,8 +256,14 @@ fn responses_use_up_a_rate_but_keep_alives_probes_and_the_removal_of_the_limit_p
         let mut renewed =
             leases.lease_keep_alive(with_token(&root, renewals)).await.expect("opens").into_inner();
         assert_eq!(renewed.message().await.expect("goes on").expect("an answer").ttl, 600);
-        daemon.health().await.check(with_token(&root, HealthCheckRequest::default())).await.expect("healthy");
-        assert_eq!(http::get(&daemon.clients[0], "/health").await.status, 200);
+        daemon
+            .client()
+            .await
+            .health
+            .check(with_token(&root, HealthCheckRequest::default()))
+            .await
+            .expect("healthy");
+        assert_eq!(http::get(daemon.address(), "/health").await.status, 200);
         call(channel, &root, &CHANGE_LIMIT, ChangeRequest::removal(subject)).await.expect("removed");
         kv.range(with_token(&root, everything())).await.expect("it has no limit");
     });
@@ -264,12 +274,12 @@ fn a_stream_keeps_to_the_rate_of_its_user() {
     const RATE: u64 = 1 << 20;
     run(async {
         let (daemon, root, alice) = with_users().await;
-        let mut kv = daemon.kv().await;
+        let mut kv = daemon.client().await.kv;
         for n in 0..20 {
             kv.put(with_token(&root, put(format!("k{n}"), RATE as usize / 10))).await.expect("put");
         }
         let rate = limit(Subject::user("alice"), 0, RATE);
-        call(daemon.channel().await, &root, &CHANGE_LIMIT, rate).await.expect("set");
+        call(daemon.client().await.channel, &root, &CHANGE_LIMIT, rate).await.expect("set");
         let (since, mut bytes) = (Instant::now(), 0);
         let mut chunks = kv.range_stream(with_token(&alice, everything())).await.expect("opens").into_inner();
         while let Some(chunk) = chunks.message().await.expect("goes on") {
@@ -286,12 +296,18 @@ fn the_requests_of_a_watch_stream_keep_to_the_rate_of_its_user() {
     run(async {
         let (daemon, root, alice) = with_users().await;
         let rate = limit(Subject::user("alice"), 0, RATE as u64);
-        call(daemon.channel().await, &root, &CHANGE_LIMIT, rate).await.expect("set");
+        call(daemon.client().await.channel, &root, &CHANGE_LIMIT, rate).await.expect("set");
         // The bucket pays for the first request, and the second one passes on credit.
         let requests = stream::iter(vec![watch("k".repeat(RATE), ""); 4]);
         let since = Instant::now();
-        let mut responses =
-            daemon.watch().await.watch(with_token(&alice, requests)).await.expect("opens").into_inner();
+        let mut responses = daemon
+            .client()
+            .await
+            .watch
+            .watch(with_token(&alice, requests))
+            .await
+            .expect("opens")
+            .into_inner();
         for _ in 0..4 {
             assert!(responses.message().await.expect("goes on").expect("a response").created);
         }
@@ -304,17 +320,17 @@ fn scans_of_a_user_in_debt_keep_no_other_scan_waiting() {
     const SCANS: usize = 8;
     run(async {
         let (daemon, root, alice) = with_users().await;
-        let mut kv = daemon.kv().await;
+        let mut kv = daemon.client().await.kv;
         kv.put(with_token(&root, put("big", 1 << 20))).await.expect("put");
         let rate = limit(Subject::user("alice"), 0, 100);
-        call(daemon.channel().await, &root, &CHANGE_LIMIT, rate).await.expect("set");
+        call(daemon.client().await.channel, &root, &CHANGE_LIMIT, rate).await.expect("set");
         // The calls begin before the debt, and their requests arrive after it.
         let (in_debt, is_in_debt) = tokio::sync::watch::channel(false);
         let mut scans = tokio::task::JoinSet::new();
         for _ in 0..SCANS {
             let mut is_in_debt = is_in_debt.clone();
             let request = stream::once(async move { drop(is_in_debt.wait_for(|is| *is).await) });
-            let mut grpc = tonic::client::Grpc::new(daemon.channel().await);
+            let mut grpc = tonic::client::Grpc::new(daemon.client().await.channel);
             let request = with_token(&alice, request);
             scans.spawn(async move {
                 grpc.ready().await.expect("a connection");
@@ -324,7 +340,7 @@ fn scans_of_a_user_in_debt_keep_no_other_scan_waiting() {
         }
         let started = r#"grpc_server_started_total{grpc_type="server_stream",grpc_service="cairnpb.Insight""#;
         let count = async |start: &str| {
-            let page = http::get(&daemon.clients[0], "/metrics").await.body;
+            let page = http::get(daemon.address(), "/metrics").await.body;
             let line = page.lines().find(|line| line.starts_with(start))?;
             line.rsplit(' ').next()?.parse::<usize>().ok()
         };
@@ -333,7 +349,7 @@ fn scans_of_a_user_in_debt_keep_no_other_scan_waiting() {
         in_debt.send_replace(true);
         let waiting = r#"cairn_user_limit_waiting{user="alice"}"#;
         until(|| async { count(waiting).await.filter(|count| *count == SCANS) }).await;
-        let status = raw_call(&daemon.clients[0], Rpc::Usage.method().path, &[("token", &root)], &()).await;
+        let status = raw_call(daemon.address(), Rpc::Usage.method().path, &[("token", &root)], &()).await;
         assert_eq!(status, (0, String::new()));
     });
 }

@@ -1,40 +1,41 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Tests the lock service.
 
-use crate::support::{Daemon, run, until};
+use crate::support::{run, start_daemon, until};
 use cairn_proto::{
     etcdserverpb as pb,
     v3lockpb::{LockRequest, UnlockRequest, lock_client::LockClient},
 };
 use cairn_tests::request::get;
+use cairn_tests::server::Server;
 use futures_util::future::join_all;
 use std::time::Duration;
 use tonic::{Code, Request, transport::Channel};
 
-async fn grant(daemon: &Daemon, id: i64) -> i64 {
+async fn grant(daemon: &Server, id: i64) -> i64 {
     let request = pb::LeaseGrantRequest { ttl: 60, id };
-    daemon.lease().await.lease_grant(request).await.expect("granted").into_inner().id
+    daemon.client().await.lease.lease_grant(request).await.expect("granted").into_inner().id
 }
 
 fn lock_request(name: &'static str, lease: i64) -> LockRequest {
     LockRequest { name: name.into(), lease }
 }
 
-async fn keys(daemon: &Daemon, prefix: &'static str) -> Vec<String> {
+async fn keys(daemon: &Server, prefix: &'static str) -> Vec<String> {
     let mut end = prefix.as_bytes().to_vec();
     *end.last_mut().expect("not empty") += 1;
     let range = pb::RangeRequest { key: prefix.into(), range_end: end.into(), ..Default::default() };
-    let response = daemon.kv().await.range(range).await.expect("read").into_inner();
+    let response = daemon.client().await.kv.range(range).await.expect("read").into_inner();
     response.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect()
 }
 
 /// Starts a Lock that must wait. Returns once its key is in the queue.
 async fn waiting(
-    daemon: &Daemon,
+    daemon: &Server,
     name: &'static str,
     lease: i64,
 ) -> tokio::task::JoinHandle<Result<cairn_proto::v3lockpb::LockResponse, tonic::Status>> {
-    let mut client: LockClient<Channel> = daemon.lock().await;
+    let mut client: LockClient<Channel> = daemon.client().await.lock;
     let before = keys(daemon, name).await.len();
     let task =
         tokio::spawn(async move { client.lock(lock_request(name, lease)).await.map(|r| r.into_inner()) });
@@ -50,15 +51,16 @@ async fn waiting(
 #[test]
 fn a_free_lock_is_taken_at_once_and_again_by_its_lease() {
     run(async {
-        let daemon = Daemon::start(&[]);
+        let daemon = start_daemon(&[]).await;
         let lease = grant(&daemon, 0x1234abcd).await;
-        let mut lock = daemon.lock().await;
+        let mut lock = daemon.client().await.lock;
         let first = lock.lock(lock_request("a", lease)).await.expect("free").into_inner();
         assert_eq!(first.key, "a/1234abcd");
         let second = lock.lock(lock_request("a", lease)).await.expect("re-entered").into_inner();
         assert_eq!(second.key, first.key);
         assert_eq!(second.header.expect("a header").revision, first.header.expect("a header").revision);
-        let pair = daemon.kv().await.range(pb::RangeRequest { key: first.key, ..Default::default() }).await;
+        let pair =
+            daemon.client().await.kv.range(pb::RangeRequest { key: first.key, ..Default::default() }).await;
         let pair = pair.expect("read").into_inner().kvs.remove(0);
         assert_eq!((pair.value.len(), pair.lease), (0, lease));
         let negative = grant(&daemon, -9).await;
@@ -71,12 +73,14 @@ fn a_free_lock_is_taken_at_once_and_again_by_its_lease() {
 #[test]
 fn a_caller_without_a_lease_gets_one_of_a_minute() {
     run(async {
-        let daemon = Daemon::start(&[]);
-        let response = daemon.lock().await.lock(lock_request("a", 0)).await.expect("free").into_inner();
+        let daemon = start_daemon(&[]).await;
+        let response =
+            daemon.client().await.lock.lock(lock_request("a", 0)).await.expect("free").into_inner();
         let key = String::from_utf8_lossy(&response.key).into_owned();
         let id = i64::from_str_radix(key.strip_prefix("a/").expect("the name"), 16).expect("hex");
         let request = pb::LeaseTimeToLiveRequest { id, keys: true };
-        let lease = daemon.lease().await.lease_time_to_live(request).await.expect("known").into_inner();
+        let lease =
+            daemon.client().await.lease.lease_time_to_live(request).await.expect("known").into_inner();
         assert_eq!(lease.granted_ttl, 60);
         assert_eq!(lease.keys, [response.key]);
     });
@@ -87,8 +91,8 @@ fn a_caller_without_a_lease_gets_one_of_a_minute() {
 #[test]
 fn waiters_follow_each_other_in_the_order_of_their_keys() {
     run(async {
-        let daemon = Daemon::start(&[]);
-        let mut lock = daemon.lock().await;
+        let daemon = start_daemon(&[]).await;
+        let mut lock = daemon.client().await.lock;
         let leases = [grant(&daemon, 1).await, grant(&daemon, 2).await, grant(&daemon, 3).await];
         let first = lock.lock(lock_request("q", leases[0])).await.expect("free").into_inner();
         let second = waiting(&daemon, "q", leases[1]).await;
@@ -97,7 +101,13 @@ fn waiters_follow_each_other_in_the_order_of_their_keys() {
         let second = second.await.expect("no panic").expect("its turn");
         assert!(!third.is_finished(), "two hold one lock");
         // The lock also becomes free if its holder's lease ends.
-        daemon.lease().await.lease_revoke(pb::LeaseRevokeRequest { id: leases[1] }).await.expect("revoked");
+        daemon
+            .client()
+            .await
+            .lease
+            .lease_revoke(pb::LeaseRevokeRequest { id: leases[1] })
+            .await
+            .expect("revoked");
         let third = third.await.expect("no panic").expect("its turn");
         assert_eq!((second.key, third.key.clone()), ("q/2".into(), "q/3".into()));
         let revision = |header: Option<pb::ResponseHeader>| header.expect("a header").revision;
@@ -113,15 +123,15 @@ fn waiters_follow_each_other_in_the_order_of_their_keys() {
 #[test]
 fn a_caller_that_goes_away_leaves_no_key() {
     run(async {
-        let daemon = Daemon::start(&[]);
+        let daemon = start_daemon(&[]).await;
         let holder = grant(&daemon, 1).await;
-        daemon.lock().await.lock(lock_request("g", holder)).await.expect("free");
+        daemon.client().await.lock.lock(lock_request("g", holder)).await.expect("free");
         let gone = waiting(&daemon, "g", grant(&daemon, 2).await).await;
         gone.abort();
         until(|| async { (keys(&daemon, "g").await == ["g/1"]).then_some(()) }).await;
         let mut late = Request::new(lock_request("g", grant(&daemon, 3).await));
         late.set_timeout(Duration::from_millis(300));
-        daemon.lock().await.lock(late).await.expect_err("held");
+        daemon.client().await.lock.lock(late).await.expect_err("held");
         until(|| async { (keys(&daemon, "g").await == ["g/1"]).then_some(()) }).await;
     });
 }
@@ -133,11 +143,11 @@ fn callers_that_go_away_as_soon_as_their_keys_exist_leave_none() {
     const CALLERS: i64 = 16;
     const ROUNDS: i64 = 20;
     run(async {
-        let daemon = Daemon::start(&[]);
-        daemon.lock().await.lock(lock_request("g", grant(&daemon, 1).await)).await.expect("free");
+        let daemon = start_daemon(&[]).await;
+        daemon.client().await.lock.lock(lock_request("g", grant(&daemon, 1).await)).await.expect("free");
         let call_and_cancel = async |caller: i64| {
-            let mut locks = daemon.lock().await;
-            let mut kv = daemon.kv().await;
+            let mut locks = daemon.client().await.lock;
+            let mut kv = daemon.client().await.kv;
             for round in 0..ROUNDS {
                 let lease = grant(&daemon, caller * ROUNDS + round).await;
                 let own_key = pb::RangeRequest { serializable: true, ..get(format!("g/{lease:x}")) };
@@ -158,13 +168,14 @@ fn callers_that_go_away_as_soon_as_their_keys_exist_leave_none() {
 #[test]
 fn a_waiter_whose_key_went_is_told_when_its_turn_comes() {
     run(async {
-        let daemon = Daemon::start(&[]);
+        let daemon = start_daemon(&[]).await;
         let holder = grant(&daemon, 1).await;
-        let held = daemon.lock().await.lock(lock_request("s", holder)).await.expect("free").into_inner();
+        let held =
+            daemon.client().await.lock.lock(lock_request("s", holder)).await.expect("free").into_inner();
         let waiter = waiting(&daemon, "s", grant(&daemon, 2).await).await;
         let delete = |key: bytes::Bytes| pb::DeleteRangeRequest { key, ..Default::default() };
-        daemon.kv().await.delete_range(delete("s/2".into())).await.expect("deleted");
-        daemon.kv().await.delete_range(delete(held.key)).await.expect("deleted");
+        daemon.client().await.kv.delete_range(delete("s/2".into())).await.expect("deleted");
+        daemon.client().await.kv.delete_range(delete(held.key)).await.expect("deleted");
         let error = waiter.await.expect("no panic").expect_err("its key is gone");
         assert_eq!((error.code(), error.message()), (Code::Unknown, "mutex: session is expired"));
     });
@@ -175,14 +186,15 @@ fn a_waiter_whose_key_went_is_told_when_its_turn_comes() {
 #[test]
 fn errors_keep_their_text_and_lose_their_code() {
     run(async {
-        let daemon = Daemon::start(&["--quota-backend-bytes=1"]);
-        let error = daemon.lock().await.lock(lock_request("a", 77)).await.expect_err("no space");
+        let daemon = start_daemon(&["--quota-backend-bytes=1"]).await;
+        let error = daemon.client().await.lock.lock(lock_request("a", 77)).await.expect_err("no space");
         assert_eq!(
             (error.code(), error.message()),
             (Code::Unknown, "etcdserver: mvcc: database space exceeded")
         );
-        let daemon = Daemon::start(&[]);
-        let error = daemon.lock().await.lock(lock_request("a", 77)).await.expect_err("an unknown lease");
+        let daemon = start_daemon(&[]).await;
+        let error =
+            daemon.client().await.lock.lock(lock_request("a", 77)).await.expect_err("an unknown lease");
         assert_eq!((error.code(), error.message()), (Code::Unknown, "etcdserver: requested lease not found"));
     });
 }
@@ -190,11 +202,12 @@ fn errors_keep_their_text_and_lose_their_code() {
 #[test]
 fn a_waiter_outlives_a_compaction() {
     run(async {
-        let daemon = Daemon::start(&[]);
+        let daemon = start_daemon(&[]).await;
         let holder = grant(&daemon, 1).await;
-        let held = daemon.lock().await.lock(lock_request("c", holder)).await.expect("free").into_inner();
+        let held =
+            daemon.client().await.lock.lock(lock_request("c", holder)).await.expect("free").into_inner();
         let waiter = waiting(&daemon, "c", grant(&daemon, 2).await).await;
-        let mut kv = daemon.kv().await;
+        let mut kv = daemon.client().await.kv;
         let mut revision = 0;
         for _ in 0..20 {
             let put = pb::PutRequest { key: "other".into(), ..Default::default() };
@@ -202,7 +215,7 @@ fn a_waiter_outlives_a_compaction() {
         }
         kv.compact(pb::CompactionRequest { revision, physical: true }).await.expect("compacted");
         assert!(!waiter.is_finished());
-        daemon.lock().await.unlock(UnlockRequest { key: held.key }).await.expect("unlocked");
+        daemon.client().await.lock.unlock(UnlockRequest { key: held.key }).await.expect("unlocked");
         assert_eq!(waiter.await.expect("no panic").expect("its turn").key, "c/2");
     });
 }

@@ -3,7 +3,7 @@
 
 use crate::{
     auth::{FLAGS, Users},
-    support::{Daemon, run, until},
+    support::{idle_daemon, run, start_daemon, until},
     web::send,
 };
 use rustix::process::Signal;
@@ -31,26 +31,28 @@ fn a_full_log_file_becomes_a_backup_and_old_backups_go() {
     for (limit, kept) in
         [("\"maxbackups\":2", &["cairn-2002-01-01T00-00-00.000.log.gz"][..]), ("\"maxage\":7", &[])]
     {
-        let (dir, full) = (tempfile::tempdir().expect("a directory"), "old\n".repeat(1 << 18));
-        for name in ["", "-2001-01-01T00-00-00.000", "-2002-01-01T00-00-00.000", "-notes"] {
-            fs::write(dir.path().join(format!("cairn{name}.log")), &full).expect("written");
-        }
         let settings = format!("--log-rotation-config-json={{\"maxsize\":1,\"compress\":true,{limit}}}");
-        let daemon = Daemon::start_in(dir, &[OUTPUTS, "--enable-log-rotation", &settings]);
+        let mut daemon = idle_daemon(&[OUTPUTS, "--enable-log-rotation", &settings]);
+        let full = "old\n".repeat(1 << 18);
+        for name in ["", "-2001-01-01T00-00-00.000", "-2002-01-01T00-00-00.000", "-notes"] {
+            fs::write(daemon.dir().join(format!("cairn{name}.log")), &full).expect("written");
+        }
+        run(daemon.restart());
         let is_tidy = |names: &Vec<String>| matches!(&names[..], [old @ .., new, other] if old == kept && new.ends_with(".gz") && other == "cairn-notes.log");
-        let names = run(until(|| async { Some(backups(daemon.path())).filter(is_tidy) }));
-        let unpacked = Command::new("gzip").arg("-dc").arg(daemon.path().join(&names[kept.len()])).output();
+        let names = run(until(|| async { Some(backups(daemon.dir())).filter(is_tidy) }));
+        let unpacked = Command::new("gzip").arg("-dc").arg(daemon.dir().join(&names[kept.len()])).output();
         assert!(unpacked.expect("gzip runs").stdout == full.as_bytes());
-        let new = fs::read_to_string(daemon.path().join("cairn.log")).expect("a new file");
-        assert_eq!(new.lines().next().and_then(|line| line.parse().ok()), Some(daemon.log[0].clone()));
+        let new = fs::read_to_string(daemon.dir().join("cairn.log")).expect("a new file");
+        assert_eq!(new.lines().next().and_then(|line| line.parse().ok()), Some(daemon.lines()[0].clone()));
     }
 }
 
 #[test]
 fn a_rotation_keeps_mode_and_group_and_its_backup_is_the_newest_after_the_clock_went_back() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let log = dir.path().join("cairn.log");
-    fs::write(dir.path().join("cairn-2999-01-01T00-00-00.000.log"), "older\n").expect("written");
+    let settings = r#"--log-rotation-config-json={"maxsize":1,"compress":true,"maxbackups":1}"#;
+    let mut daemon = idle_daemon(&[OUTPUTS, "--enable-log-rotation", settings]);
+    let log = daemon.dir().join("cairn.log");
+    fs::write(daemon.dir().join("cairn-2999-01-01T00-00-00.000.log"), "older\n").expect("written");
     fs::write(&log, "old\n".repeat(1 << 18)).expect("written");
     fs::set_permissions(&log, Permissions::from_mode(0o640)).expect("it is ours");
     if rustix::process::geteuid().is_root() {
@@ -58,28 +60,28 @@ fn a_rotation_keeps_mode_and_group_and_its_backup_is_the_newest_after_the_clock_
     }
     let access = |path: &Path| fs::metadata(path).map(|file| (file.mode(), file.gid())).expect("a file");
     let chosen = access(&log);
-    let settings = r#"--log-rotation-config-json={"maxsize":1,"compress":true,"maxbackups":1}"#;
-    let daemon = Daemon::start_in(dir, &[OUTPUTS, "--enable-log-rotation", settings]);
+    run(daemon.restart());
     let backup = "cairn-2999-01-01T00-00-00.001.log.gz";
-    run(until(|| async { (backups(daemon.path()) == [backup]).then_some(()) }));
-    assert_eq!([access(&log), access(&daemon.path().join(backup))], [chosen; 2]);
+    run(until(|| async { (backups(daemon.dir()) == [backup]).then_some(()) }));
+    assert_eq!([access(&log), access(&daemon.dir().join(backup))], [chosen; 2]);
 }
 
 #[test]
 fn sighup_makes_the_log_continue_in_a_new_file() {
-    let mut daemon = Daemon::start(&[OUTPUTS]);
-    fs::rename(daemon.path().join("cairn.log"), daemon.path().join("moved")).expect("renamed");
+    let mut daemon = run(start_daemon(&[OUTPUTS]));
+    fs::rename(daemon.dir().join("cairn.log"), daemon.dir().join("moved")).expect("renamed");
     daemon.signal(Signal::HUP);
-    daemon.wait_for("reopened the log files");
-    let dir = daemon.stop();
-    let has_end = |name| fs::read_to_string(dir.path().join(name)).expect("a file").contains("shutting down");
+    run(daemon.wait_for("reopened the log files"));
+    run(daemon.stop());
+    let has_end =
+        |name| fs::read_to_string(daemon.dir().join(name)).expect("a file").contains("shutting down");
     assert_eq!(["moved", "cairn.log"].map(has_end), [false, true]);
 }
 
 #[test]
 fn only_root_changes_the_level_of_a_running_member() {
     run(async {
-        let mut daemon = Daemon::start(FLAGS);
+        let mut daemon = start_daemon(FLAGS).await;
         let users = Users::of(&daemon, &[("alice", &[])]).await;
         assert_eq!(send(&daemon, "PUT /config/local/log", &[], r#"{"Level":"DEBUG"}"#).await.status, 400);
         for (user, level, status) in [("alice", "DEBUG", 403), ("root", "LOUD", 400), ("root", "DEBUG", 204)]
@@ -89,18 +91,21 @@ fn only_root_changes_the_level_of_a_running_member() {
             send(&daemon, "POST /v3/auth/status", &[], "").await;
             assert_eq!(send(&daemon, "PUT /config/local/log", &token, body).await.status, status);
         }
-        daemon.wait_for("changed the log level");
+        daemon.wait_for("changed the log level").await;
         assert!(
-            daemon.log.iter().any(|line| line["msg"] == "changed the log level" && line["user"] == "root")
+            daemon
+                .lines()
+                .iter()
+                .any(|line| line["msg"] == "changed the log level" && line["user"] == "root")
         );
-        assert!(daemon.log.iter().all(|line| line["level"] != "debug"));
+        assert!(daemon.lines().iter().all(|line| line["level"] != "debug"));
         // Only the level can cause this line. That of a request is a warning on a slow machine.
         std::io::Write::write_all(
-            &mut std::net::TcpStream::connect(&daemon.clients[0]).expect("it listens"),
+            &mut std::net::TcpStream::connect(daemon.address()).expect("it listens"),
             b"\0\r\n\r\n",
         )
         .expect("sent");
-        daemon.wait_for_line("a line at debug level", |line| line["level"] == "debug");
+        daemon.wait_for_line("a line at debug level", |line| line["level"] == "debug").await;
     });
 }
 
@@ -108,10 +113,10 @@ fn only_root_changes_the_level_of_a_running_member() {
 #[test]
 fn a_slow_request_names_its_stage_keys_sizes_and_client_and_no_value() {
     run(async {
-        let mut daemon = Daemon::start(&["--warning-unary-request-duration=1ns", "--rest-prefix=/kv"]);
+        let mut daemon = start_daemon(&["--warning-unary-request-duration=1ns", "--rest-prefix=/kv"]).await;
         send(&daemon, "PUT /kv/name", &[], "a secret value").await;
-        daemon.wait_for("request stats");
-        let line = daemon.log.last().expect("that line");
+        daemon.wait_for("request stats").await;
+        let line = daemon.lines().last().expect("that line");
         let stages =
             line["stages"].as_str().expect("stages").split(' ').filter_map(|stage| stage.split_once(':'));
         assert_eq!(

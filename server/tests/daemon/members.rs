@@ -1,19 +1,18 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Several members of a cluster. Each is a process that keeps its ports and its directory.
 //!
-//! Owns      the list of members, and the flags of each.
+//! Owns      the list of members, and the URLs of each.
 //! Holds     a member that ended can start again with its old data and addresses.
 //! Never     sleeps: it waits for the expected event.
 
-use crate::support::{Daemon, WAIT_MAX, until};
+use crate::support::{WAIT_MAX, idle_daemon, kill_running, until};
 use cairn_proto::etcdserverpb::{
     self as pb, auth_client::AuthClient, cluster_client::ClusterClient, kv_client::KvClient,
     lease_client::LeaseClient, maintenance_client::MaintenanceClient, watch_client::WatchClient,
 };
-use cairn_tests::process::{cluster_flags, free_port, url_flags};
-use rustix::process::Signal;
+use cairn_tests::process::{free_port, url_flags};
+use cairn_tests::server::Server;
 use std::{collections::BTreeSet, future::Future};
-use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
 
 /// The name and URLs of a member.
@@ -38,11 +37,11 @@ impl MemberUrls {
         format!("{}={}", self.name, self.peer)
     }
 
-    fn flags(&self, cluster: &[String]) -> Vec<String> {
-        cluster_flags(&self.name, cluster)
-            .into_iter()
-            .chain(url_flags(&self.client, &self.peer, &self.peer))
-            .collect()
+    /// Returns a server with this name and these URLs that is not started yet, and knows no peer.
+    pub(crate) fn idle_member(&self) -> Server {
+        let mut server = idle_daemon(&[&format!("--name={}", self.name)]);
+        server.give(url_flags(&self.client, &self.peer, &self.peer));
+        server
     }
 
     pub(crate) async fn channel(&self) -> Channel {
@@ -81,50 +80,58 @@ fn free_url(scheme: &str) -> String {
 
 pub(crate) struct Members {
     all_urls: Vec<MemberUrls>,
-    flags: Vec<Vec<String>>,
-    running: Vec<Option<Daemon>>,
+    servers: Vec<Server>,
 }
 
 impl Members {
     /// Starts a new cluster of `count` members. `more` adds to the flags of each.
-    pub(crate) fn start(count: usize, more: &[&str]) -> Members {
-        Self::start_each(count, |_| more)
+    pub(crate) async fn start(count: usize, more: &[&str]) -> Members {
+        Self::start_each(count, |_| more).await
     }
 
     /// Does the same with different flags for each.
-    pub(crate) fn start_each<'a>(count: usize, more: impl Fn(usize) -> &'a [&'a str]) -> Members {
+    pub(crate) async fn start_each<'a>(count: usize, more: impl Fn(usize) -> &'a [&'a str]) -> Members {
         let all_urls = (0..count).map(|i| MemberUrls::new(format!("m{i}"))).collect();
-        Self::start_at(all_urls, |i, _| more(i).iter().map(|flag| (*flag).to_owned()).collect())
+        Self::start_at(all_urls, |i, _| more(i).iter().map(|flag| (*flag).to_owned()).collect()).await
     }
 
     /// Does the same with these URLs.
-    pub(crate) fn start_at(
+    pub(crate) async fn start_at(
         all_urls: Vec<MemberUrls>,
         more: impl Fn(usize, &MemberUrls) -> Vec<String>,
     ) -> Members {
         let named: Vec<String> = all_urls.iter().map(MemberUrls::named).collect();
-        let mut members = Members { all_urls: Vec::new(), flags: Vec::new(), running: Vec::new() };
-        let mut spawned = Vec::new();
-        for urls in all_urls {
-            let own = more(spawned.len(), &urls);
-            members.flags.push([urls.flags(&named), own].concat());
-            members.all_urls.push(urls);
-            spawned.push(members.spawn(spawned.len(), tempfile::tempdir().expect("a directory")));
+        let mut members = Members { all_urls: Vec::new(), servers: Vec::new() };
+        for (i, urls) in all_urls.into_iter().enumerate() {
+            let own = more(i, &urls);
+            members.push(urls, &named, own);
         }
-        members.running = spawned.into_iter().map(|daemon| Some(daemon.ready())).collect();
+        members.start_all(&[]).await;
         members
+    }
+
+    /// Starts all members together, with more flags for this start, and waits until they are ready.
+    pub(crate) async fn start_all(&mut self, more: &[&str]) {
+        self.servers.iter_mut().for_each(|server| server.begin_with(more));
+        for server in &mut self.servers {
+            server.begun().await;
+        }
     }
 
     /// Adds a new member that will join the running ones. `more` adds to its flags.
     pub(crate) fn join(&mut self, urls: MemberUrls, more: &[String]) -> usize {
-        let named: Vec<String> = self.live().into_iter().map(|i| self.all_urls[i].named()).collect();
-        let mut flags = urls.flags(&[named, vec![urls.named()]].concat());
-        flags.push("--initial-cluster-state=existing".to_owned());
-        flags.extend_from_slice(more);
-        self.all_urls.push(urls);
-        self.flags.push(flags);
-        self.running.push(None);
+        let mut named: Vec<String> = self.live().into_iter().map(|i| self.all_urls[i].named()).collect();
+        named.push(urls.named());
+        self.push(urls, &named, [&["--initial-cluster-state=existing".to_owned()], more].concat());
         self.len() - 1
+    }
+
+    fn push(&mut self, urls: MemberUrls, cluster: &[String], more: Vec<String>) {
+        let mut server = urls.idle_member();
+        server.give([format!("--initial-cluster={}", cluster.join(","))]);
+        server.give(more);
+        self.all_urls.push(urls);
+        self.servers.push(server);
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -137,43 +144,26 @@ impl Members {
 
     /// Returns the running members.
     pub(crate) fn live(&self) -> Vec<usize> {
-        (0..self.len()).filter(|i| self.running[*i].is_some()).collect()
+        (0..self.len()).filter(|i| self.servers[*i].is_running()).collect()
     }
 
-    pub(crate) fn spawn(&self, i: usize, dir: TempDir) -> Daemon {
-        self.spawn_with(i, dir, &[])
+    pub(crate) fn member(&mut self, i: usize) -> &mut Server {
+        &mut self.servers[i]
     }
 
-    /// Does the same with more flags.
-    pub(crate) fn spawn_with(&self, i: usize, dir: TempDir, more: &[&str]) -> Daemon {
-        let flags = self.flags[i].iter().map(String::as_str).chain(more.iter().copied());
-        Daemon::spawn(dir, &flags.collect::<Vec<_>>())
-    }
-
-    pub(crate) fn member(&mut self, i: usize) -> &mut Daemon {
-        self.running[i].as_mut().expect("it runs")
-    }
-
-    /// Takes a member out of the list, so that the test can end or inspect it.
-    pub(crate) fn take(&mut self, i: usize) -> Daemon {
-        self.running[i].take().expect("it runs")
-    }
-
-    /// Puts a member that the test has started back into the list.
-    pub(crate) fn put_back(&mut self, i: usize, daemon: Daemon) {
-        self.running[i] = Some(daemon);
+    /// Starts a member with more flags for this start, and does not wait for it.
+    pub(crate) fn spawn(&mut self, i: usize, more: &[&str]) -> &mut Server {
+        self.servers[i].begin_with(more);
+        &mut self.servers[i]
     }
 
     /// Kills a member with SIGKILL.
-    pub(crate) fn kill(&mut self, i: usize) -> TempDir {
-        let mut daemon = self.take(i);
-        daemon.signal(Signal::KILL);
-        daemon.wait_for_any_end();
-        daemon.stop_ended()
+    pub(crate) fn kill(&mut self, i: usize) {
+        kill_running(&mut self.servers[i]);
     }
 
-    pub(crate) fn restart(&mut self, i: usize, dir: TempDir) {
-        self.running[i] = Some(self.spawn(i, dir).ready());
+    pub(crate) async fn restart(&mut self, i: usize) {
+        self.servers[i].restart().await;
     }
 
     /// Returns the members of the cluster, as this one has applied them.
@@ -229,8 +219,8 @@ impl Members {
 }
 
 /// Runs a test with several processes, within a time limit.
-pub(crate) fn run(test: impl Future<Output = ()>) {
+pub(crate) fn run<T>(test: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let bounded = async { tokio::time::timeout(4 * WAIT_MAX, test).await };
-    runtime.expect("a runtime").block_on(bounded).expect("the test ends in time");
+    runtime.expect("a runtime").block_on(bounded).expect("the test ends in time")
 }

@@ -77,13 +77,13 @@ pub(crate) async fn remove(through: &MemberUrls, id: u64) -> pb::MemberRemoveRes
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn a_member_that_is_lost_is_replaced_by_another() {
     run(async {
-        let mut members = Members::start(3, &[]);
+        let mut members = Members::start(3, &[]).await;
         let through = members.urls(0);
         for i in 0..20 {
             through.kv().await.put(put(format!("k{i}"), "v")).await.expect("written");
         }
         let lost = members.id(2).await;
-        let dir = members.kill(2);
+        members.kill(2);
         let left = remove(&through, lost).await;
         assert_eq!(left.members.len(), 2);
         assert_eq!(left.header.expect("a header").revision, 0, "HDR-7");
@@ -99,7 +99,7 @@ fn a_member_that_is_lost_is_replaced_by_another() {
         assert_eq!(refused, (Code::Unknown, few.to_owned()), "one that has not started is one too many");
 
         let new = members.join(urls, &[]);
-        members.restart(new, tempfile::tempdir().expect("a directory"));
+        members.restart(new).await;
         let names: Vec<String> = members.list(new).await.into_iter().map(|member| member.name).collect();
         assert_eq!(names.len(), 3);
         assert!(names.iter().all(|name| ["m0", "m1", "m3"].contains(&&name[..])), "{names:?}");
@@ -110,10 +110,9 @@ fn a_member_that_is_lost_is_replaced_by_another() {
         assert_eq!(refused, (Code::FailedPrecondition, "etcdserver: Peer URLs already exists".to_owned()));
 
         // The lost member comes back, and learns that it was removed.
-        let mut back = members.spawn(2, dir);
-        assert_eq!(back.wait().code(), Some(0));
-        assert!(back.has_logged("data-dir used by this member must be removed"), "{:#?}", back.log);
-        drop(back.stop_ended());
+        let back = members.spawn(2, &[]);
+        assert_eq!(back.ended().await.code(), Some(0));
+        assert!(back.has_logged("data-dir used by this member must be removed"), "{:#?}", back.lines());
     });
 }
 
@@ -135,7 +134,7 @@ async fn healthy_refusal(through: &MemberUrls, wanted: pb::MemberAddRequest) -> 
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn a_learner_serves_little_and_is_promoted_once_it_is_in_sync() {
     run(async {
-        let mut members = Members::start(3, &[]);
+        let mut members = Members::start(3, &[]).await;
         let leader = members.leader().await;
         let follower = (leader + 1) % 3;
         let through = members.urls(follower);
@@ -156,7 +155,7 @@ fn a_learner_serves_little_and_is_promoted_once_it_is_in_sync() {
         assert_eq!(voter, (Code::FailedPrecondition, once.to_owned()));
 
         let new = members.join(urls, &[]);
-        members.restart(new, tempfile::tempdir().expect("a directory"));
+        members.restart(new).await;
         let learner = members.urls(new);
         let status = learner.maintenance().await.status(pb::StatusRequest {}).await.expect("a status");
         assert!(status.into_inner().is_learner);
@@ -210,18 +209,17 @@ fn a_learner_serves_little_and_is_promoted_once_it_is_in_sync() {
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn a_member_that_is_removed_says_so_and_ends_also_if_it_leads() {
     run(async {
-        let mut members = Members::start(3, &[]);
+        let mut members = Members::start(3, &[]).await;
         let leader = members.leader().await;
         let id = members.id(leader).await;
         // Ask another member, because a removed member may end before it answers.
         remove(&members.urls((leader + 1) % 3), id).await;
-        let mut gone = members.take(leader);
-        assert_eq!(gone.wait().code(), Some(0));
+        let gone = members.member(leader);
+        assert_eq!(gone.ended().await.code(), Some(0));
         assert!(
             gone.has_logged("server error")
                 && gone.has_logged("data-dir used by this member must be removed")
         );
-        drop(gone.stop_ended());
         let next = members.leader().await;
         members.urls(next).kv().await.put(put("k", "v")).await.expect("two go on");
         let of_one =
@@ -241,15 +239,14 @@ fn a_follower_that_is_removed_hears_it_at_once_and_not_when_it_misses_its_leader
         // The member to remove would only miss its leader after 50 seconds.
         let lax: &[&str] = &["--strict-reconfig-check=false"];
         let patient: &[&str] = &["--heartbeat-interval=1000", "--election-timeout=50000"];
-        let mut members = Members::start_each(3, |i| if i == 2 { patient } else { lax });
+        let mut members = Members::start_each(3, |i| if i == 2 { patient } else { lax }).await;
         let id = members.id(2).await;
         remove(&members.urls(0), id).await;
         let removed = Instant::now();
-        let mut gone = members.take(2);
-        assert_eq!(gone.wait().code(), Some(0));
+        let gone = members.member(2);
+        assert_eq!(gone.ended().await.code(), Some(0));
         assert!(removed.elapsed() < Duration::from_secs(20), "{:?}", removed.elapsed());
-        assert!(gone.has_logged("data-dir used by this member must be removed"), "{:#?}", gone.log);
-        drop(gone.stop_ended());
+        assert!(gone.has_logged("data-dir used by this member must be removed"), "{:#?}", gone.lines());
     });
 }
 
@@ -258,8 +255,8 @@ fn a_follower_that_is_removed_hears_it_at_once_and_not_when_it_misses_its_leader
 fn whether_a_change_endangers_the_quorum_is_for_the_member_to_say_that_is_asked() {
     run(async {
         let lax: &[&str] = &["--strict-reconfig-check=false"];
-        let mut members = Members::start_each(3, |i| if i == 0 { lax } else { &[] });
-        drop(members.kill(2));
+        let mut members = Members::start_each(3, |i| if i == 0 { lax } else { &[] }).await;
+        members.kill(2);
         members.leader().await;
         let wanted = |n: u16| pb::MemberAddRequest {
             peer_urls: vec![format!("http://127.0.0.1:{n}")],
@@ -277,7 +274,7 @@ fn whether_a_change_endangers_the_quorum_is_for_the_member_to_say_that_is_asked(
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn a_voter_that_is_connected_but_does_not_respond_completes_no_quorum() {
     run(async {
-        let mut members = Members::start(3, &[]);
+        let mut members = Members::start(3, &[]).await;
         let leader = members.leader().await;
         let [paused, other] = [1, 2].map(|step| (leader + step) % 3);
         let [paused_id, other_id] = [members.id(paused).await, members.id(other).await];
@@ -298,7 +295,7 @@ fn a_voter_that_is_connected_but_does_not_respond_completes_no_quorum() {
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn a_joined_member_that_lost_its_disk_is_refused_and_so_is_a_cluster_named_wrongly() {
     run(async {
-        let mut members = Members::start(1, &[]);
+        let mut members = Members::start(1, &[]).await;
         let through = members.urls(0);
         for urls in [&[][..], &["localhost:1"][..], &["http://a:1/x"][..], &["http://a"][..]] {
             let peer_urls = urls.iter().map(|url| (*url).to_owned()).collect();
@@ -308,20 +305,19 @@ fn a_joined_member_that_lost_its_disk_is_refused_and_so_is_a_cluster_named_wrong
             assert_eq!(refused, (Code::InvalidArgument, bad), "{urls:?}");
         }
         let early = members.join(MemberUrls::new("early"), &[]);
-        let mut uninvited = members.spawn(early, tempfile::tempdir().expect("a directory"));
-        assert_eq!(uninvited.wait().code(), Some(1));
-        assert!(uninvited.has_logged("member count is unequal"), "{:#?}", uninvited.log);
-        drop(uninvited.stop_ended());
+        let uninvited = members.spawn(early, &[]);
+        assert_eq!(uninvited.ended().await.code(), Some(1));
+        assert!(uninvited.has_logged("member count is unequal"), "{:#?}", uninvited.lines());
 
         let urls = MemberUrls::new("second");
         add(&through, &urls, false).await;
         let second = members.join(urls, &[]);
-        members.restart(second, tempfile::tempdir().expect("a directory"));
-        drop(members.kill(second));
-        let mut again = members.spawn(second, tempfile::tempdir().expect("a directory"));
-        assert_eq!(again.wait().code(), Some(1));
-        assert!(again.has_logged("has already been bootstrapped"), "{:#?}", again.log);
-        drop(again.stop_ended());
+        members.restart(second).await;
+        members.kill(second);
+        std::fs::remove_dir_all(members.member(second).data_dir()).expect("removed");
+        let again = members.spawn(second, &[]);
+        assert_eq!(again.ended().await.code(), Some(1));
+        assert!(again.has_logged("has already been bootstrapped"), "{:#?}", again.lines());
     });
 }
 
@@ -374,12 +370,12 @@ struct Hello {
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn a_peer_refuses_who_was_removed_and_who_means_another() {
     run(async {
-        let mut members = Members::start(3, &[]);
+        let mut members = Members::start(3, &[]).await;
         let (own, gone) = (members.id(0).await, members.id(2).await);
         let status =
             members.urls(0).maintenance().await.status(pb::StatusRequest {}).await.expect("a status");
         let cluster_id = status.into_inner().header.expect("a header").cluster_id;
-        drop(members.kill(2));
+        members.kill(2);
         let url = members.urls(0).peer;
         let greet = async |hello: Hello| {
             let message = prost::Message::encode_to_vec(&hello);
@@ -414,7 +410,7 @@ fn a_peer_refuses_who_was_removed_and_who_means_another() {
 #[test]
 fn the_peer_port_answers_as_etcds_does() {
     run(async {
-        let members = Members::start(1, &[]);
+        let members = Members::start(1, &[]).await;
         let url = members.urls(0).peer;
         let id = members.id(0).await;
         let (status, list) = http_request(&url, "GET", "/members", "").await;

@@ -5,7 +5,7 @@ use crate::{
     gateway::KEY,
     http,
     members::{self, Members},
-    support::{Daemon, run, until},
+    support::{run, start_daemon, until},
     web::{metric, metric_becomes, send},
 };
 use cairn_proto::etcdserverpb as pb;
@@ -44,20 +44,21 @@ pub(crate) fn families(text: &str) -> BTreeMap<String, (String, BTreeSet<String>
 #[test]
 fn every_family_is_on_the_page_and_every_row_is_served_or_says_why_not() {
     run(async {
-        let daemon = Daemon::start(&[
+        let daemon = start_daemon(&[
             "--metrics=extensive",
             "--quota-backend-bytes=4000",
             "--quota-auto-disarm=false",
             "--auto-tls",
             "--listen-metrics-urls=https://127.0.0.1:0",
-        ]);
-        let mut kv = daemon.kv().await;
+        ])
+        .await;
+        let mut kv = daemon.client().await.kv;
         let put = |key: &'static str| pb::PutRequest { key: key.into(), ..Default::default() };
         kv.put(put("k")).await.expect("put");
         // Uses everything that only appears on first use.
         kv.put(pb::PutRequest { value: vec![0; 4000].into(), ..put("k") }).await.expect_err("full");
-        http::get(&daemon.clients[0], "/readyz").await;
-        let found = families(&http::get(&daemon.clients[0], "/metrics").await.body);
+        http::get(daemon.address(), "/readyz").await;
+        let found = families(&http::get(daemon.address(), "/metrics").await.body);
         let served = rows("served");
         assert_eq!(found, served);
         assert!(served.len() > 50, "only {} families", served.len());
@@ -70,7 +71,7 @@ fn every_family_is_on_the_page_and_every_row_is_served_or_says_why_not() {
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn a_member_of_a_cluster_tells_of_its_peers() {
     members::run(async {
-        let cluster = Members::start(3, &[]);
+        let cluster = Members::start(3, &[]).await;
         let leader = cluster.urls(cluster.leader().await);
         leader.kv().await.put(pb::PutRequest { key: "k".into(), ..Default::default() }).await.expect("put");
         let nobody = pb::MemberPromoteRequest { id: 7 };
@@ -101,7 +102,7 @@ fn a_member_of_a_cluster_tells_of_its_peers() {
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn only_the_leader_shows_how_much_of_the_log_each_member_has() {
     members::run(async {
-        let cluster = Members::start(3, &[]);
+        let cluster = Members::start(3, &[]).await;
         let leader = cluster.leader().await;
         let status = async |i: usize| {
             let page = http::get(cluster.urls(i).client.trim_start_matches("http://"), "/debug/vars").await;
@@ -141,13 +142,13 @@ pub(crate) fn rows(wanted: &str) -> BTreeMap<String, (String, BTreeSet<String>)>
 #[test]
 fn calls_are_counted_exactly() {
     run(async {
-        let daemon = Daemon::start(&[]);
-        let mut kv = daemon.kv().await;
+        let daemon = start_daemon(&[]).await;
+        let mut kv = daemon.client().await.kv;
         for _ in 0..3 {
             kv.put(pb::PutRequest { key: "k".into(), ..Default::default() }).await.expect("put");
         }
         kv.put(pb::PutRequest::default()).await.expect_err("no key");
-        let text = http::get(&daemon.clients[0], "/metrics").await.body;
+        let text = http::get(daemon.address(), "/metrics").await.body;
         for line in [
             "grpc_server_started_total{grpc_type=\"unary\",grpc_service=\"etcdserverpb.KV\",grpc_method=\"Put\"} 4",
             "grpc_server_handled_total{grpc_code=\"OK\",grpc_method=\"Put\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"} 3",
@@ -167,8 +168,8 @@ fn calls_are_counted_exactly() {
 #[test]
 fn what_requests_did_is_counted_as_etcd_counts_it() {
     run(async {
-        let daemon = Daemon::start(&["--heartbeat-interval=10", "--election-timeout=100"]);
-        let (mut kv, mut lease) = (daemon.kv().await, daemon.lease().await);
+        let daemon = start_daemon(&["--heartbeat-interval=10", "--election-timeout=100"]).await;
+        let (mut kv, mut lease) = (daemon.client().await.kv, daemon.client().await.lease);
         let put =
             |key: &'static str| pb::PutRequest { key: key.into(), value: "v".into(), ..Default::default() };
         let op = |request| pb::RequestOp { request: Some(request) };
@@ -219,7 +220,7 @@ fn what_requests_did_is_counted_as_etcd_counts_it() {
         kv.compact(compact).await.expect("compact");
 
         let text = until(async || {
-            let text = http::get(&daemon.clients[0], "/metrics").await.body;
+            let text = http::get(daemon.address(), "/metrics").await.body;
             text.contains("etcd_debugging_server_lease_expired_total 1\n").then_some(text)
         })
         .await;
@@ -260,7 +261,7 @@ fn what_requests_did_is_counted_as_etcd_counts_it() {
 #[test]
 fn stages_streams_and_snapshots_are_counted_as_they_happen() {
     run(async {
-        let daemon = Daemon::start(&[]);
+        let daemon = start_daemon(&[]).await;
         let _watch = send(
             &daemon,
             "POST /v3/watch",
@@ -285,7 +286,7 @@ fn stages_streams_and_snapshots_are_counted_as_they_happen() {
         }
         metric_becomes(&daemon, "etcd_disk_backend_snapshot_duration_seconds_count", 1).await;
         crate::support::raw_call(
-            &daemon.clients[0],
+            daemon.address(),
             "/etcdserverpb.Watch/Watch",
             &[],
             &pb::LeaseRevokeRequest { id: 1 },
@@ -299,7 +300,7 @@ fn stages_streams_and_snapshots_are_counted_as_they_happen() {
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn a_leader_measures_round_trips_and_counts_the_heartbeats_that_a_pause_made_late() {
     members::run(async {
-        let mut cluster = Members::start(3, &[]);
+        let mut cluster = Members::start(3, &[]).await;
         let leader = cluster.leader().await;
         let leader = &*cluster.member(leader);
         until(|| async {

@@ -28,7 +28,6 @@ use tokio::{
     },
     net::{TcpListener, TcpStream},
     sync::{Notify, mpsc},
-    task::block_in_place,
     time::timeout,
 };
 
@@ -102,7 +101,7 @@ const PATIENT: &str = "--election-timeout=4000";
 #[test]
 fn who_is_no_member_is_refused_before_a_message_is_read() {
     run(async {
-        let mut members = Members::start(3, &[]);
+        let mut members = Members::start(3, &[]).await;
         let target = (members.leader().await + 1) % 3;
         let urls = members.urls(target);
         let other = members.id((target + 1) % 3).await;
@@ -149,7 +148,7 @@ fn who_is_no_member_is_refused_before_a_message_is_read() {
             refused += 1;
         }
         assert_eq!(counted(&urls, "cairn_peer_callers_refused_total").await, refused);
-        members.member(target).wait_for("refused a caller at the port for peers");
+        members.member(target).wait_for("refused a caller at the port for peers").await;
 
         // Other paths are only for members too. They limit what they read.
         let much = "x".repeat(70 << 10);
@@ -167,7 +166,7 @@ fn who_is_no_member_is_refused_before_a_message_is_read() {
 
         // If no member can vouch for a caller, the refusal says so. A single member knows all members itself.
         for i in [(target + 1) % 3, (target + 2) % 3] {
-            drop(members.kill(i));
+            members.kill(i);
         }
         // For a while, the member remembers that no one knew the first caller.
         let second = Hello { from: STRANGER + 1, ..stranger };
@@ -175,7 +174,7 @@ fn who_is_no_member_is_refused_before_a_message_is_read() {
         assert_eq!(call.status, 404);
         let told = call.end().await;
         assert!(told.contains("no member that could vouch for it answers"), "{told}");
-        let alone = Members::start(1, &[]);
+        let alone = Members::start(1, &[]).await;
         let sole = alone.urls(0);
         let call =
             Call::open(&sole.peer, RAFT_STREAM, vec![frame(&hello(&sole, STRANGER).await), beat]).await;
@@ -188,9 +187,9 @@ fn who_is_no_member_is_refused_before_a_message_is_read() {
 fn what_no_member_sends_ends_its_connection_and_nothing_else() {
     run(async {
         // A stall of the machine must not begin another term, because a message of an earlier one is only ignored.
-        let mut members = Members::start(3, &["--election-timeout=4000"]);
+        let mut members = Members::start(3, &["--election-timeout=4000"]).await;
         let gone = members.id(2).await;
-        drop(members.kill(2));
+        members.kill(2);
         let leader = members.leader().await;
         let target = 1 - leader;
         let urls = members.urls(target);
@@ -244,9 +243,9 @@ fn what_no_member_sends_ends_its_connection_and_nothing_else() {
             assert_eq!(refused.await, at as u64 + 1, "{what}");
         }
         let daemon = members.member(target);
-        daemon.wait_for("refused a message of a peer");
+        daemon.wait_for("refused a message of a peer").await;
         daemon.read_all();
-        let told = daemon.log.iter().filter(|line| line["msg"] == "refused a message of a peer").count();
+        let told = daemon.lines().iter().filter(|line| line["msg"] == "refused a message of a peer").count();
         assert!(told < nonsense.len(), "{told} lines");
         urls.kv().await.put(put("k", "v")).await.expect("it goes on");
         assert_eq!(status(&urls).await.raft_term, term);
@@ -263,7 +262,7 @@ fn gives_upgrade_advice(line: &serde_json::Value) -> bool {
 #[test]
 fn a_caller_before_0_4_is_told_to_upgrade_and_is_not_heard() {
     run(async {
-        let mut members = Members::start(1, &[]);
+        let mut members = Members::start(1, &[]).await;
         let urls = members.urls(0);
         let old = add(&urls, &MemberUrls::new("old"), true).await.member.expect("the new one").id;
         let hello = hello(&urls, old).await;
@@ -282,7 +281,7 @@ fn a_caller_before_0_4_is_told_to_upgrade_and_is_not_heard() {
             assert_eq!(call.status, 412, "{path}");
             assert!(call.end().await.contains(UPGRADE_ADVICE), "{path}");
         }
-        block_in_place(|| members.member(0).wait_for_line("the refusal", gives_upgrade_advice));
+        members.member(0).wait_for_line("the refusal", gives_upgrade_advice).await;
         assert_eq!(status(&urls).await.raft_term, term);
         assert_eq!(Call::open(&urls.peer, RAFT_STREAM, vec![frame(&hello)]).await.status, 200);
     });
@@ -291,7 +290,7 @@ fn a_caller_before_0_4_is_told_to_upgrade_and_is_not_heard() {
 #[test]
 fn a_peer_that_answers_like_0_3_gets_no_message() {
     run(async {
-        let mut members = Members::start(1, &[]);
+        let mut members = Members::start(1, &[]).await;
         let old = MemberUrls::new("old");
         let listener = TcpListener::bind(old.peer.replace("http://", "")).await.expect("the port is ours");
         let added = add(&members.urls(0), &old, true).await;
@@ -325,7 +324,7 @@ fn a_peer_that_answers_like_0_3_gets_no_message() {
             let next = timeout(WAIT_MAX, frames.next()).await.expect("the member hangs up");
             assert!(!matches!(next, Ok(Some(_))), "{next:?}");
         }
-        block_in_place(|| members.member(0).wait_for_line("the refusal", gives_upgrade_advice));
+        members.member(0).wait_for_line("the refusal", gives_upgrade_advice).await;
     });
 }
 
@@ -350,10 +349,10 @@ async fn request_upgrade(url: &str, hello: &Hello) -> (u16, BufReader<TcpStream>
 #[test]
 fn members_upgrade_their_connections_for_entries_and_nobody_else_can() {
     run(async {
-        let mut members = Members::start(3, &[PATIENT]);
+        let mut members = Members::start(3, &[PATIENT]).await;
         let gone = members.id(2).await;
-        block_in_place(|| members.member(0).wait_for_line("an upgrade", |line| line["upgraded"] == true));
-        drop(members.kill(2));
+        members.member(0).wait_for_line("an upgrade", |line| line["upgraded"] == true).await;
+        members.kill(2);
         let urls = members.urls(0);
         let member = hello(&urls, gone).await;
         for (hello, status) in [
@@ -411,11 +410,9 @@ fn entries_use_http2_behind_a_proxy_that_drops_the_upgrade_or_what_follows_it() 
             let listens = |i, _: &MemberUrls| {
                 (i == 2).then(|| format!("--listen-peer-urls={hidden}")).into_iter().collect()
             };
-            let mut members = block_in_place(|| Members::start_at(all_urls, listens));
+            let mut members = Members::start_at(all_urls, listens).await;
             for i in [0, 1] {
-                block_in_place(|| {
-                    members.member(i).wait_for_line("HTTP/2", |line| line["upgraded"] == false)
-                });
+                members.member(i).wait_for_line("HTTP/2", |line| line["upgraded"] == false).await;
             }
             members.urls(2).kv().await.put(put("k", "v")).await.expect("it gets the entry");
             assert_eq!(members.hashes().await.len(), 1);
@@ -454,13 +451,13 @@ fn the_connection_for_requests_is_replaced_without_the_one_for_entries() {
             let url = (i == 1).then(|| format!("--listen-peer-urls={hidden}"));
             url.into_iter().chain([PATIENT.to_owned()]).collect()
         };
-        let mut members = block_in_place(|| Members::start_at(all_urls, listens));
+        let mut members = Members::start_at(all_urls, listens).await;
         let is_upgrade = |line: &serde_json::Value| line["upgraded"] == true;
-        block_in_place(|| members.member(0).wait_for_line("an upgrade", is_upgrade));
+        members.member(0).wait_for_line("an upgrade", is_upgrade).await;
 
         cut.notify_waiters();
-        block_in_place(|| members.member(0).wait_for("replaced the connection for requests to a peer"));
-        assert_eq!(members.member(0).log.iter().filter(|line| is_upgrade(line)).count(), 1);
+        members.member(0).wait_for("replaced the connection for requests to a peer").await;
+        assert_eq!(members.member(0).lines().iter().filter(|line| is_upgrade(line)).count(), 1);
     });
 }
 
@@ -484,21 +481,21 @@ async fn deny_all(address: &str) -> tokio::task::JoinHandle<()> {
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn no_member_ends_because_who_took_the_address_of_another_says_that_it_was_removed() {
     run(async {
-        let mut members = Members::start(3, &[]);
+        let mut members = Members::start(3, &[]).await;
         let gone = (members.leader().await + 1) % 3;
         let address = members.urls(gone).peer.replace("http://", "");
-        let dir = members.kill(gone);
+        members.kill(gone);
         let denying = deny_all(&address).await;
         for i in members.live() {
             let said = "a peer says that this member was removed, and no other has said so yet";
-            block_in_place(|| members.member(i).wait_for(said));
+            members.member(i).wait_for(said).await;
         }
         for i in members.live() {
             members.urls(i).kv().await.put(put("k", "v")).await.expect("they go on");
         }
         denying.abort();
         denying.await.expect_err("it was ended");
-        block_in_place(|| members.restart(gone, dir));
+        members.restart(gone).await;
         assert_eq!(members.hashes().await.len(), 1);
     });
 }
@@ -507,9 +504,9 @@ fn no_member_ends_because_who_took_the_address_of_another_says_that_it_was_remov
 #[test]
 fn one_member_has_few_connections_to_another() {
     run(async {
-        let mut members = Members::start(3, &[]);
+        let mut members = Members::start(3, &[]).await;
         let gone = members.id(2).await;
-        drop(members.kill(2));
+        members.kill(2);
         let urls = members.urls(0);
         let hello = frame(&hello(&urls, gone).await);
         let mut calls = Vec::new();
@@ -535,19 +532,17 @@ fn a_member_that_was_away_follows_a_leader_that_it_never_heard_of() {
     run(async {
         // The cluster replaces one of four members while another is down. The strict check would refuse that as
         // unhealthy.
-        let mut members = Members::start(3, &["--strict-reconfig-check=false"]);
+        let mut members = Members::start(3, &["--strict-reconfig-check=false"]).await;
         let away = (members.leader().await + 1) % 3;
         let (stays, goes) = ((away + 1) % 3, (away + 2) % 3);
         let new = members.join(MemberUrls::new("new"), &["--strict-reconfig-check=false".to_owned()]);
-        let dir = members.kill(away);
+        members.kill(away);
         let through = members.urls(stays);
         let id = add(&through, &members.urls(new), false).await.member.expect("the new one").id;
-        members.restart(new, tempfile::tempdir().expect("a directory"));
+        members.restart(new).await;
         let gone = members.id(goes).await;
         remove(&through, gone).await;
-        let mut ended = members.take(goes);
-        assert_eq!(ended.wait().code(), Some(0));
-        drop(ended.stop_ended());
+        assert_eq!(members.member(goes).ended().await.code(), Some(0));
         let leader = members.leader().await;
         if leader != new {
             let to = pb::MoveLeaderRequest { target_id: id };
@@ -555,12 +550,12 @@ fn a_member_that_was_away_follows_a_leader_that_it_never_heard_of() {
         }
         assert_eq!(members.leader().await, new);
 
-        members.restart(away, dir);
+        members.restart(away).await;
         assert_eq!(members.leader().await, new, "it is followed");
         members.urls(new).kv().await.put(put("k", "v")).await.expect("written");
         assert_eq!(members.hashes().await.len(), 1, "it has what the others have");
         // The new member counts: without it the cluster has no quorum.
-        drop(members.kill(stays));
+        members.kill(stays);
         until(|| async { members.urls(new).kv().await.put(put("l", "v")).await.ok() }).await;
         assert_eq!(members.hashes().await.len(), 1);
     });

@@ -3,16 +3,17 @@
 
 use crate::{
     auth::{FLAGS, Users},
-    support::{Daemon, run},
+    support::{run, start_daemon},
     web::{Reply, send},
 };
 use cairn_proto::authpb::permission::Type;
+use cairn_tests::server::Server;
 use expect_test::{Expect, expect};
 
 const REST: &str = "--rest-prefix=/kv";
 
 /// Sends each line `REQUEST | BODY | HEADER`, and shows status, `ETag` and body after `->`.
-async fn check(daemon: &Daemon, expected: Expect) {
+async fn check(daemon: &Server, expected: Expect) {
     let mut shown = String::new();
     for (line, _) in expected.data().lines().filter_map(|line| line.trim_start().split_once("->")) {
         let mut parts = line.split('|').map(str::trim);
@@ -31,8 +32,8 @@ async fn check(daemon: &Daemon, expected: Expect) {
 #[test]
 fn a_path_is_a_key_and_its_etag_is_its_revision() {
     run(async {
-        assert_eq!(send(&Daemon::start(&[]), "PUT /kv/a", &[], "").await.status, 404, "off by default");
-        let daemon = Daemon::start(&[REST]);
+        assert_eq!(send(&start_daemon(&[]).await, "PUT /kv/a", &[], "").await.status, 404, "off by default");
+        let daemon = start_daemon(&[REST]).await;
         let script = expect![[r#"
             GET /kv/a/b                          -> 404 no such key
             PUT /kv/a/b | one | if-none-match: * -> 204 "2"
@@ -75,7 +76,7 @@ async fn event(watch: &mut Reply) -> String {
 #[test]
 fn a_watch_resumes_after_the_last_whole_revision() {
     run(async {
-        let daemon = Daemon::start(&[REST]);
+        let daemon = start_daemon(&[REST]).await;
         send(&daemon, "PUT /kv/a1", &[], "").await;
         let live = send(&daemon, "GET /kv/a?prefix&watch", &[], "").await;
         send(&daemon, "PUT /kv/a2", &[], "two\nlines").await;
@@ -103,7 +104,7 @@ fn a_watch_resumes_after_the_last_whole_revision() {
 #[test]
 fn plain_values_need_the_same_rights_as_calls() {
     run(async {
-        let daemon = Daemon::start(&[REST, FLAGS[0]]);
+        let daemon = start_daemon(&[REST, FLAGS[0]]).await;
         let users = Users::of(&daemon, &[("reader", &[(Type::Read, "a", "")])]).await;
         for (request, expected) in [
             ("PUT /kv/a", [401, 403, 204]),

@@ -60,7 +60,7 @@ fn moved_watch(caller: &ForwardedCaller, owner: Option<&str>) -> Bytes {
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn a_peer_without_a_certificate_may_pass_a_token_but_no_user_name() {
     run(async {
-        let mut pair = Members::start(2, FLAGS);
+        let mut pair = Members::start(2, FLAGS).await;
         pair.leader().await;
         let ids = [pair.id(0).await, pair.id(1).await];
         let users = Users::of(pair.member(0), &[("idle", &[])]).await;

@@ -6,40 +6,37 @@ use crate::{
     certs::{Authority, Client, ClientOptions, files},
     discovery::Dns,
     members::{self, MemberUrls, Members},
-    support::{Daemon, run, until},
+    support::{default_channel, idle_daemon, run, spawn_daemon, start_daemon, until},
     web::{metric, metric_becomes, send},
 };
 use cairn_proto::{authpb::permission::Type, errors, etcdserverpb as pb, v3lockpb};
 use cairn_tests::request::{all_keys, put, with_token};
+use cairn_tests::server::{Listener, Server};
 use pb::watch_request::RequestUnion;
 use tokio::sync::mpsc;
 
 const WATCHERS: &str = "etcd_debugging_mvcc_watcher_total";
 
-fn spawn(command: &str, flags: &[&str]) -> Daemon {
-    Daemon::spawn_command(&[&[command, "start", "--listen-addr=127.0.0.1:0"], flags].concat())
+fn spawn(command: &str, flags: &[&str]) -> Server {
+    spawn_daemon(&[&[command, "start", "--listen-addr=127.0.0.1:0"], flags].concat())
 }
 
-pub(crate) fn start(command: &str, flags: &[&str]) -> Daemon {
+pub(crate) async fn start(command: &str, flags: &[&str]) -> Server {
     let mut proxy = spawn(command, flags);
-    proxy.wait_for(if command == "gateway" {
-        "ready to proxy client requests"
-    } else {
-        "started gRPC proxy"
-    });
-    proxy.clients.extend(proxy.log.last().and_then(|line| line["address"].as_str()).map(str::to_owned));
+    proxy.begun().await;
     proxy
 }
 
-fn assert_refused(command: &str, flags: &[&str], reason: &str) {
+async fn assert_refused(command: &str, flags: &[&str], reason: &str) {
     let mut proxy = spawn(command, flags);
-    proxy.wait_for(reason);
-    assert_eq!(proxy.wait().code(), Some(1));
+    proxy.wait_for(reason).await;
+    assert_eq!(proxy.ended().await.code(), Some(1));
 }
 
-async fn keys(of: &Daemon) -> Vec<bytes::Bytes> {
-    of.kv()
+async fn keys(of: &Server) -> Vec<bytes::Bytes> {
+    of.client()
         .await
+        .kv
         .range(all_keys())
         .await
         .expect("read")
@@ -64,14 +61,15 @@ pub(crate) struct Watch {
 }
 
 impl Watch {
-    pub(crate) async fn open(at: &Daemon, token: &str) -> Watch {
+    pub(crate) async fn open(at: &Server, token: &str) -> Watch {
         Watch::open_with(at, token, &[]).await
     }
 
-    pub(crate) async fn open_with(at: &Daemon, token: &str, headers: &[(&'static str, &str)]) -> Watch {
+    pub(crate) async fn open_with(at: &Server, token: &str, headers: &[(&'static str, &str)]) -> Watch {
         let (requests, mut queue) = mpsc::unbounded_channel();
         let stream = futures_util::stream::poll_fn(move |context| queue.poll_recv(context));
-        let mut client = at.watch().await.max_decoding_message_size(usize::MAX);
+        let mut client = pb::watch_client::WatchClient::new(default_channel(at).await)
+            .max_decoding_message_size(usize::MAX);
         let mut request = with_token(token, stream);
         for (name, value) in headers {
             request.metadata_mut().insert(*name, value.parse().expect("it is ASCII"));
@@ -79,7 +77,7 @@ impl Watch {
         Watch { requests, responses: client.watch(request).await.expect("a stream").into_inner() }
     }
 
-    async fn of_k(at: &Daemon, start_revision: i64) -> Watch {
+    async fn of_k(at: &Server, start_revision: i64) -> Watch {
         let mut watch = Watch::open(at, "").await;
         assert!(watch.ask(create("k", start_revision)).await.created);
         watch
@@ -117,8 +115,8 @@ fn neither_a_member_nor_a_proxy_takes_a_grpc_call_over_http_1() {
     // A frame with a put of the key `k`.
     const PUT: &[u8] = b"\0\0\0\0\x03\x0a\x01k";
     run(async {
-        let member = Daemon::start(&[]);
-        let proxy = start("grpc-proxy", &["--endpoints", &member.url()]);
+        let member = start_daemon(&[]).await;
+        let proxy = start("grpc-proxy", &["--endpoints", &member.url()]).await;
         for daemon in [&member, &proxy] {
             let headers = [("content-type", "application/grpc")];
             assert_eq!(
@@ -133,8 +131,8 @@ fn neither_a_member_nor_a_proxy_takes_a_grpc_call_over_http_1() {
 #[test]
 fn the_proxy_cleans_and_decodes_the_paths_of_its_pages() {
     run(async {
-        let member = Daemon::start(&[]);
-        let proxy = start("grpc-proxy", &[&format!("--endpoints={}", member.clients[0])]);
+        let member = start_daemon(&[]).await;
+        let proxy = start("grpc-proxy", &[&format!("--endpoints={}", member.address())]).await;
         let moved = send(&proxy, "GET //health", &[], "").await;
         assert_eq!((moved.status, moved.headers["location"].as_bytes()), (307, &b"/health"[..]));
         assert_eq!(send(&proxy, "GET /%68ealth", &[], "").await.status, 200);
@@ -144,9 +142,9 @@ fn the_proxy_cleans_and_decodes_the_paths_of_its_pages() {
 #[test]
 fn watchers_of_one_range_cost_the_member_one_watcher() {
     run(async {
-        let member = Daemon::start(&[]);
-        let proxy = start("grpc-proxy", &["--endpoints", &member.url()]);
-        let (mut kv, mut watches) = (proxy.kv().await, Vec::new());
+        let member = start_daemon(&[]).await;
+        let proxy = start("grpc-proxy", &["--endpoints", &member.url()]).await;
+        let (mut kv, mut watches) = (proxy.client().await.kv, Vec::new());
         for next in 2..22 {
             watches.extend([(next, Watch::of_k(&proxy, 0).await), (2, Watch::of_k(&proxy, 1).await)]);
             kv.put(put("k", "")).await.expect("put");
@@ -164,10 +162,10 @@ fn watchers_of_one_range_cost_the_member_one_watcher() {
 #[test]
 fn a_watcher_that_does_not_read_holds_up_no_other_and_misses_nothing() {
     run(async {
-        let member = Daemon::start(&[]);
-        let proxy = start("grpc-proxy", &["--endpoints", &member.url()]);
+        let member = start_daemon(&[]).await;
+        let proxy = start("grpc-proxy", &["--endpoints", &member.url()]).await;
         let (mut kv, mut slow, mut fast) =
-            (member.kv().await, Watch::of_k(&proxy, 0).await, Watch::of_k(&proxy, 0).await);
+            (member.client().await.kv, Watch::of_k(&proxy, 0).await, Watch::of_k(&proxy, 0).await);
         for revision in 2..=200 {
             kv.put(put("k", vec![0; 100_000])).await.expect("put");
             fast.sees(revision..=revision).await;
@@ -182,14 +180,14 @@ fn a_watcher_that_does_not_read_holds_up_no_other_and_misses_nothing() {
 #[test]
 fn a_large_revision_comes_in_fragments_if_the_watcher_asks() {
     run(async {
-        let member = Daemon::start(&[]);
-        let proxy = start("grpc-proxy", &["--endpoints", &member.url()]);
+        let member = start_daemon(&[]).await;
+        let proxy = start("grpc-proxy", &["--endpoints", &member.url()]).await;
         let mut watch = Watch::open(&proxy, "").await;
         let cut = pb::WatchCreateRequest { range_end: "z".into(), fragment: true, ..Default::default() };
         watch.ask(RequestUnion::CreateRequest(cut)).await;
         let large = |key| pb::request_op::Request::RequestPut(put(key, vec![0; 600_000]));
         let success = ["a", "b"].map(|key| pb::RequestOp { request: Some(large(key)) }).into();
-        proxy.kv().await.txn(pb::TxnRequest { success, ..Default::default() }).await.expect("put");
+        proxy.client().await.kv.txn(pb::TxnRequest { success, ..Default::default() }).await.expect("put");
         let parts = [watch.next().await, watch.next().await];
         assert_eq!(parts.map(|part| (part.events.len(), part.fragment)), [(1, true), (1, false)]);
     });
@@ -199,10 +197,10 @@ fn a_large_revision_comes_in_fragments_if_the_watcher_asks() {
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn a_client_that_leaves_with_thousands_of_watchers_breaks_no_call_of_another() {
     run(async {
-        let member = Daemon::start(&[]);
-        let proxy = start("grpc-proxy", &["--endpoints", &member.url()]);
+        let member = start_daemon(&[]).await;
+        let proxy = start("grpc-proxy", &["--endpoints", &member.url()]).await;
         let name = cairn_proto::v3electionpb::LeaderRequest { name: "e".into() };
-        let mut other = proxy.election().await.observe(name).await.expect("a stream").into_inner();
+        let mut other = proxy.client().await.election.observe(name).await.expect("a stream").into_inner();
         let mut leaving = Watch::open(&proxy, "").await;
         for key in 0..2_200 {
             leaving
@@ -214,7 +212,7 @@ fn a_client_that_leaves_with_thousands_of_watchers_breaks_no_call_of_another() {
         }
         drop(leaving);
         metric_becomes(&member, WATCHERS, 1).await;
-        member.kv().await.put(put("e/1", "")).await.expect("put");
+        member.client().await.kv.put(put("e/1", "")).await.expect("put");
         assert!(other.message().await.expect("the connection to the member stands").is_some());
     });
 }
@@ -222,14 +220,14 @@ fn a_client_that_leaves_with_thousands_of_watchers_breaks_no_call_of_another() {
 #[test]
 fn watchers_beyond_the_streams_of_a_member_hold_up_no_call() {
     run(async {
-        let member = Daemon::start(&["--max-concurrent-streams=10"]);
-        let proxy = start("grpc-proxy", &["--endpoints", &member.url()]);
+        let member = start_daemon(&["--max-concurrent-streams=10"]).await;
+        let proxy = start("grpc-proxy", &["--endpoints", &member.url()]).await;
         let mut watch = Watch::open(&proxy, "").await;
         for key in (0..40).map(|key| key.to_string()).chain(["k".to_owned()]) {
             let create = pb::WatchCreateRequest { key: key.into(), ..Default::default() };
             assert!(!watch.ask(RequestUnion::CreateRequest(create)).await.canceled);
         }
-        proxy.kv().await.put(put("k", "")).await.expect("put");
+        proxy.client().await.kv.put(put("k", "")).await.expect("put");
         watch.sees(2..=2).await;
     });
 }
@@ -237,10 +235,10 @@ fn watchers_beyond_the_streams_of_a_member_hold_up_no_call() {
 // rule: GF-1
 #[test]
 fn a_proxy_refuses_watchers_beyond_their_share_and_a_budget_that_is_too_small() {
-    assert_refused("grpc-proxy", &["--memory-budget-bytes=1MiB"], "give at least 64MiB");
+    run(assert_refused("grpc-proxy", &["--memory-budget-bytes=1MiB"], "give at least 64MiB"));
     run(async {
-        let member = Daemon::start(&[]);
-        let proxy = start("grpc-proxy", &["--endpoints", &member.url(), "--memory-budget-bytes=64MiB"]);
+        let member = start_daemon(&[]).await;
+        let proxy = start("grpc-proxy", &["--endpoints", &member.url(), "--memory-budget-bytes=64MiB"]).await;
         let (mut greedy, mut reasons) = (Watch::open(&proxy, "").await, Vec::new());
         for number in 0..40 {
             let create = pb::WatchCreateRequest { key: vec![number; 200_000].into(), ..Default::default() };
@@ -248,7 +246,7 @@ fn a_proxy_refuses_watchers_beyond_their_share_and_a_budget_that_is_too_small() 
         }
         assert!(reasons[0].is_empty() && reasons[39].contains("--memory-budget-bytes"), "{reasons:?}");
         let mut other = Watch::of_k(&proxy, 0).await;
-        proxy.kv().await.put(put("k", "")).await.expect("put");
+        proxy.client().await.kv.put(put("k", "")).await.expect("put");
         other.sees(2..=2).await;
     });
 }
@@ -256,36 +254,38 @@ fn a_proxy_refuses_watchers_beyond_their_share_and_a_budget_that_is_too_small() 
 #[test]
 fn both_proxies_read_endpoints_as_etcd_does() {
     run(async {
-        let member = Daemon::start(&[]);
+        let member = start_daemon(&[]).await;
         let port = member.url().rsplit(':').next().expect("a port").to_owned();
         for endpoints in
             [format!(":{port}"), format!("http://:{port},"), format!("http://127.0.0.1:{port}/v3")]
         {
             for command in ["gateway", "grpc-proxy"] {
-                let proxy = start(command, &["--endpoints", &endpoints]);
+                let proxy = start(command, &["--endpoints", &endpoints]).await;
                 proxy
-                    .kv()
+                    .client()
                     .await
+                    .kv
                     .put(put("k", ""))
                     .await
                     .unwrap_or_else(|status| panic!("{endpoints}: {status}"));
             }
         }
-        assert_refused("grpc-proxy", &["--endpoints=,"], "--endpoints is empty");
+        assert_refused("grpc-proxy", &["--endpoints=,"], "--endpoints is empty").await;
     });
 }
 
 #[test]
 fn ids_progress_and_compaction_are_the_same_through_the_proxy() {
     run(async {
-        let member = Daemon::start(&[]);
-        let proxy = start("grpc-proxy", &["--endpoints", &member.url()]);
+        let member = start_daemon(&[]).await;
+        let proxy = start("grpc-proxy", &["--endpoints", &member.url()]).await;
         for key in ["a", "b", "c"] {
-            member.kv().await.put(put(key, "")).await.expect("put");
+            member.client().await.kv.put(put(key, "")).await.expect("put");
         }
         proxy
-            .kv()
+            .client()
             .await
+            .kv
             .compact(pb::CompactionRequest { revision: 4, physical: true })
             .await
             .expect("compacted");
@@ -313,18 +313,19 @@ fn ids_progress_and_compaction_are_the_same_through_the_proxy() {
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn both_proxies_go_on_when_a_member_dies() {
     members::run(async {
-        let mut cluster = Members::start(3, &[]);
+        let mut cluster = Members::start(3, &[]).await;
         let leader = cluster.leader().await;
         let (dying, staying) = (cluster.urls((leader + 1) % 3), cluster.urls(leader));
-        let gateway = start("gateway", &["--endpoints", &dying.client, "--endpoints", &staying.client]);
+        let gateway = start("gateway", &["--endpoints", &dying.client, "--endpoints", &staying.client]).await;
         let mut proxy =
-            start("grpc-proxy", &["--endpoints", &dying.client, "--endpoints-auto-sync-interval=1s"]);
+            start("grpc-proxy", &["--endpoints", &dying.client, "--endpoints-auto-sync-interval=1s"]).await;
         let (mut watch, mut answered) = (Watch::of_k(&proxy, 0).await, std::collections::BTreeSet::new());
         for _ in 0..2 {
             answered.extend(
                 gateway
-                    .kv()
+                    .client()
                     .await
+                    .kv
                     .put(put("k", ""))
                     .await
                     .expect("put")
@@ -334,10 +335,10 @@ fn both_proxies_go_on_when_a_member_dies() {
             );
         }
         assert_eq!(answered.len(), 2, "the members take turns");
-        proxy.wait_for("took the endpoints from the list of members");
-        let _dir = cluster.kill((leader + 1) % 3);
+        proxy.wait_for("took the endpoints from the list of members").await;
+        cluster.kill((leader + 1) % 3);
         for _ in 0..2 {
-            gateway.kv().await.put(put("k", "")).await.expect("put");
+            gateway.client().await.kv.put(put("k", "")).await.expect("put");
         }
         watch.sees(2..=5).await;
         assert_eq!(keys(&proxy).await, ["k"]);
@@ -347,16 +348,17 @@ fn both_proxies_go_on_when_a_member_dies() {
 #[test]
 fn a_namespace_holds_every_key_of_its_clients() {
     run(async {
-        let member = Daemon::start(&[]);
+        let member = start_daemon(&[]).await;
         let proxy = start(
             "grpc-proxy",
             &["--endpoints", &member.url(), "--namespace=n/", "--experimental-serializable-ordering=true"],
-        );
+        )
+        .await;
         let (mut kv, mut lease, mut watch) =
-            (proxy.kv().await, proxy.lease().await, Watch::of_k(&proxy, 0).await);
+            (proxy.client().await.kv, proxy.client().await.lease, Watch::of_k(&proxy, 0).await);
         lease.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 7 }).await.expect("granted");
         for key in ["k", "z"] {
-            member.kv().await.put(pb::PutRequest { lease: 7, ..put(key, "") }).await.expect("put");
+            member.client().await.kv.put(pb::PutRequest { lease: 7, ..put(key, "") }).await.expect("put");
         }
         let txn = |request| pb::TxnRequest {
             success: vec![pb::RequestOp { request: Some(request) }],
@@ -369,7 +371,7 @@ fn a_namespace_holds_every_key_of_its_clients() {
         .expect("put");
         let seen = watch.next().await.events.remove(0).kv.expect("a pair");
         assert_eq!((seen.key, seen.mod_revision), ("k".into(), 4));
-        let lock = proxy.lock().await.lock(v3lockpb::LockRequest { name: "l".into(), lease: 7 }).await;
+        let lock = proxy.client().await.lock.lock(v3lockpb::LockRequest { name: "l".into(), lease: 7 }).await;
         assert_eq!(lock.expect("locked").into_inner().key, "l/7");
         assert_eq!(keys(&proxy).await, ["k", "l/7"]);
         assert_eq!(keys(&member).await, ["k", "n/k", "n/l/7", "z"]);
@@ -393,12 +395,12 @@ fn a_namespace_holds_every_key_of_its_clients() {
 #[test]
 fn a_client_of_the_proxy_has_its_own_rights_and_no_others() {
     run(async {
-        let member = Daemon::start(FLAGS);
+        let member = start_daemon(FLAGS).await;
         let users = Users::of(&member, &[("alice", &[(Type::Read, "k", "")]), ("bob", &[])]).await;
-        let proxy = start("grpc-proxy", &["--endpoints", &member.url()]);
+        let proxy = start("grpc-proxy", &["--endpoints", &member.url()]).await;
         let mut alice = Watch::open(&proxy, &users.tokens["alice"]).await;
         assert!(!alice.ask(create("k", 0)).await.canceled);
-        proxy.kv().await.range(with_token(&users.tokens["root"], all_keys())).await.expect("root may");
+        proxy.client().await.kv.range(with_token(&users.tokens["root"], all_keys())).await.expect("root may");
         for (token, rejection) in
             [(users.tokens["bob"].as_str(), errors::PERMISSION_DENIED), ("", errors::USER_EMPTY)]
         {
@@ -411,7 +413,14 @@ fn a_client_of_the_proxy_has_its_own_rights_and_no_others() {
                     .ends_with(rejection.text)
             );
             assert_eq!(
-                proxy.kv().await.range(with_token(token, all_keys())).await.expect_err("refused").message(),
+                proxy
+                    .client()
+                    .await
+                    .kv
+                    .range(with_token(token, all_keys()))
+                    .await
+                    .expect_err("refused")
+                    .message(),
                 rejection.text
             );
         }
@@ -431,18 +440,28 @@ fn a_client_of_the_proxy_has_its_own_rights_and_no_others() {
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn proxies_with_one_resolver_prefix_list_each_other() {
     run(async {
-        let member = Daemon::start(&[]);
-        let [first, second] = [(); 2].map(|()| {
-            start("grpc-proxy", &["--endpoints", &member.url(), "--resolver-prefix=p", "--resolver-ttl=2"])
-        });
+        let member = start_daemon(&[]).await;
+        let flags = ["--endpoints", &member.url(), "--resolver-prefix=p", "--resolver-ttl=2"];
+        let first = start("grpc-proxy", &flags).await;
+        let second = start("grpc-proxy", &flags).await;
         let listed = async |count| {
-            let list =
-                first.cluster().await.member_list(pb::MemberListRequest::default()).await.expect("a list");
+            let list = first
+                .client()
+                .await
+                .cluster
+                .member_list(pb::MemberListRequest::default())
+                .await
+                .expect("a list");
             Some(list.into_inner().members).filter(|members| members.len() == count)
         };
-        assert!(until(|| listed(2)).await.iter().any(|member| member.client_urls == second.clients));
+        assert!(
+            until(|| listed(2))
+                .await
+                .iter()
+                .any(|member| member.client_urls == second.addresses(Listener::Client))
+        );
         drop(second);
-        assert_eq!(until(|| listed(1)).await[0].client_urls, first.clients);
+        assert_eq!(until(|| listed(1)).await[0].client_urls, first.addresses(Listener::Client));
     });
 }
 
@@ -451,11 +470,11 @@ fn a_proxy_does_not_start_with_itself_as_an_endpoint() {
     let own = MemberUrls::new("proxy").client.replace("http://", "");
     for command in ["gateway", "grpc-proxy"] {
         for endpoint in [own.clone(), own.replace("127.0.0.1", "http://localhost")] {
-            assert_refused(
+            run(assert_refused(
                 command,
                 &["--listen-addr", &own, "--endpoints", &endpoint],
                 "the proxy's own address",
-            );
+            ));
         }
     }
 }
@@ -466,16 +485,16 @@ fn a_proxy_uses_only_endpoints_that_prove_who_they_are() {
     let (authority, dir) = (Authority::new("ours"), tempfile::tempdir().expect("a directory"));
     let ca = files(dir.path()).put("ca.pem", authority.pem());
     let member = |authority: &Authority, hosts| {
-        let dir = tempfile::tempdir().expect("a directory");
-        let [cert, key] =
-            files(dir.path()).show(&authority.issue(ClientOptions { hosts, ..ClientOptions::default() }));
-        Daemon::start_in(dir, &[&cert, &key, "--listen-client-urls=https://127.0.0.1:0"])
+        let mut member = idle_daemon(&["--listen-client-urls=https://127.0.0.1:0"]);
+        let issued = authority.issue(ClientOptions { hosts, ..ClientOptions::default() });
+        member.give(files(member.dir()).show(&issued));
+        run(member.restart());
+        member
     };
     let hosts = ["localhost", "127.0.0.1", "cairn.example"];
     let (good, elsewhere) = (member(&authority, &hosts[..]), member(&authority, &hosts[..2]));
-    let (stranger, plain) = (member(&Authority::new("theirs"), &hosts), Daemon::start(&[]));
-    let port =
-        |member: &Daemon| member.clients[0].parse::<std::net::SocketAddr>().expect("an address").port();
+    let (stranger, plain) = (member(&Authority::new("theirs"), &hosts), run(start_daemon(&[])));
+    let port = |member: &Server| member.address().parse::<std::net::SocketAddr>().expect("an address").port();
     let dns = Dns::start(
         [
             ("_etcd-client-ssl._tcp.cairn.example.".into(), [&good, &elsewhere, &stranger].map(port).into()),
@@ -484,31 +503,31 @@ fn a_proxy_uses_only_endpoints_that_prove_who_they_are() {
         .into(),
     );
     let by_dns = ["--discovery-srv=cairn.example", &format!("--discovery-srv-server={}", dns.address)];
-    let endpoints = |proxy: &Daemon| {
-        proxy.log.last().and_then(|line| line["endpoints"].as_array()).expect("a list").clone()
+    let endpoints = |proxy: &Server| {
+        proxy.lines().last().and_then(|line| line["endpoints"].as_array()).expect("a list").clone()
     };
     let [gateway, proxy] =
         [("gateway", "--trusted-ca-file"), ("grpc-proxy", "--cacert")].map(|(command, flag)| {
-            assert_refused(command, &by_dns, flag);
-            let proxy = start(command, &[by_dns, [flag, &ca]].concat());
+            run(assert_refused(command, &by_dns, flag));
+            let proxy = run(start(command, &[by_dns, [flag, &ca]].concat()));
             assert_eq!(endpoints(&proxy), [format!("https://localhost:{}", port(&good))]);
             proxy
         });
     run(async {
         let channel =
-            Client::new(&authority, None).channel(&gateway.clients[0]).await.expect("TLS from end to end");
+            Client::new(&authority, None).channel(gateway.address()).await.expect("TLS from end to end");
         pb::kv_client::KvClient::new(channel).put(put("k", "")).await.expect("put");
         assert_eq!(keys(&proxy).await, ["k"]);
     });
-    assert_eq!(endpoints(&start("gateway", &[by_dns[0], by_dns[1], "--insecure-discovery"])).len(), 4);
-    assert_refused(
+    assert_eq!(endpoints(&run(start("gateway", &[by_dns[0], by_dns[1], "--insecure-discovery"]))).len(), 4);
+    run(assert_refused(
         "gateway",
-        &["--endpoints", &stranger.clients[0], "--trusted-ca-file", &ca],
+        &["--endpoints", stranger.address(), "--trusted-ca-file", &ca],
         "no endpoint shows",
-    );
+    ));
     let root = authority.issue(ClientOptions { name: "root", ..ClientOptions::default() });
     let (cert, key) =
         (files(dir.path()).put("root.pem", root.cert), files(dir.path()).put("root.key", root.key));
-    let named = ["--endpoints", &good.clients[0], "--cacert", &ca, "--cert", &cert, "--key", &key];
-    assert_refused("grpc-proxy", &named, "cert has non empty Common Name (root)");
+    let named = ["--endpoints", good.address(), "--cacert", &ca, "--cert", &cert, "--key", &key];
+    run(assert_refused("grpc-proxy", &named, "cert has non empty Common Name (root)"));
 }

@@ -10,7 +10,7 @@ use crate::{
     auth::{FLAGS, Users},
     cluster::{close_to_strangers, get, log_in},
     members::{MemberUrls, Members, run},
-    support::{Daemon, until},
+    support::{start_daemon, until},
     web::metric_becomes,
 };
 use bytes::Bytes;
@@ -26,9 +26,7 @@ use cairn_host::log::Log;
 use cairn_member::{Member, Observer};
 use cairn_proto::{
     errors,
-    etcdserverpb::{
-        self as pb, auth_client::AuthClient, request_op::Request as Op, watch_request::RequestUnion,
-    },
+    etcdserverpb::{self as pb, request_op::Request as Op, watch_request::RequestUnion},
     methods::{self, ExecutionPath, Method, MethodKind},
     v3electionpb::{self, election_client::ElectionClient},
     v3lockpb::{self, lock_client::LockClient},
@@ -46,7 +44,7 @@ use tokio::{
     net::TcpStream,
     runtime::Handle,
     sync::{oneshot, watch},
-    task::{JoinHandle, block_in_place},
+    task::JoinHandle,
 };
 use tonic::{Code, Request, Status, Streaming};
 
@@ -275,7 +273,7 @@ async fn queue_of(urls: &MemberUrls, len: usize) -> Vec<(Bytes, i64)> {
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn a_waiter_keeps_its_place_through_the_stop_of_its_member_and_loses_it_by_a_cancel() {
     run(async {
-        let mut trio = Members::start(3, &[]);
+        let mut trio = Members::start(3, &[]).await;
         let leader = trio.leader().await;
         let (stops, stays) = (trio.urls(leader), trio.urls((leader + 1) % 3));
         for id in 1..=4 {
@@ -288,7 +286,7 @@ fn a_waiter_keeps_its_place_through_the_stop_of_its_member_and_loses_it_by_a_can
             queue_of(&stays, 1 + waiters.len()).await;
         }
         let before = queue_of(&stays, 6).await;
-        block_in_place(|| trio.take(leader).stop());
+        trio.member(leader).stop().await;
         for waiter in waiters {
             let status = waiter.await.expect("no panic").expect_err("its member stops");
             assert!(is_repeated(&status), "{status:?}");
@@ -315,10 +313,10 @@ fn a_waiter_keeps_its_place_through_the_stop_of_its_member_and_loses_it_by_a_can
 fn a_write_that_still_waits_for_a_leader_at_the_end_of_a_stop_may_be_repeated() {
     run(async {
         // The write waits for eight seconds, and the stop for five.
-        let mut pair = Members::start(2, &["--election-timeout=1500"]);
+        let mut pair = Members::start(2, &["--election-timeout=1500"]).await;
         let leader = pair.leader().await;
         let alone = 1 - leader;
-        block_in_place(|| pair.kill(leader));
+        pair.kill(leader);
         metric_becomes(pair.member(alone), "etcd_server_has_leader", 0).await;
         let mut kv = pair.urls(alone).kv().await;
         let write = tokio::spawn(async move { kv.put(put("k", "v")).await });
@@ -340,7 +338,7 @@ fn requiring_leader<T>(mut request: Request<T>) -> Request<T> {
 fn a_hand_over_of_the_leadership_fails_no_read_and_no_call_that_requires_a_leader() {
     const HAND_OVERS: usize = 6;
     run(async {
-        let trio = Members::start(3, &["--election-timeout=3000"]);
+        let trio = Members::start(3, &["--election-timeout=3000"]).await;
         let (first, is_done) = (trio.leader().await, Cell::new(false));
         let read = async |i| {
             let mut kv = trio.urls(i).kv().await;
@@ -389,15 +387,15 @@ pub(crate) async fn assert_asks_for_a_login(urls: &MemberUrls, token: &str) {
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn a_restarted_member_takes_a_token_or_asks_for_a_login() {
     run(async {
-        let mut trio = Members::start(3, FLAGS);
+        let mut trio = Members::start(3, FLAGS).await;
         let leader = trio.leader().await;
         let (other, restarts) = (trio.urls(leader), (leader + 1) % 3);
         close_to_strangers(&other).await;
         let (urls, before) = (trio.urls(restarts), log_in(&other).await);
         urls.kv().await.put(with_token(&before, put("k", "v"))).await.expect("every member knows it");
-        let dir = block_in_place(|| trio.take(restarts).stop());
+        trio.member(restarts).stop().await;
         let meanwhile = log_in(&other).await;
-        block_in_place(|| trio.restart(restarts, dir));
+        trio.restart(restarts).await;
         urls.kv().await.put(with_token(&meanwhile, put("k", "v"))).await.expect("it has applied that login");
         assert_asks_for_a_login(&urls, &before).await;
     });
@@ -408,11 +406,11 @@ fn a_restarted_member_takes_a_token_or_asks_for_a_login() {
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn a_member_that_cannot_catch_up_ends_neither_a_watcher_nor_its_login_for_good() {
     run(async {
-        let mut pair = Members::start(2, FLAGS);
+        let mut pair = Members::start(2, FLAGS).await;
         let leader = pair.leader().await;
         let alone = pair.urls(1 - leader);
         close_to_strangers(&alone).await;
-        block_in_place(|| pair.kill(leader));
+        pair.kill(leader);
         // This could be the token of a login that the member has not applied yet.
         let mut responses = watch_with(&alone, "aaaaaaaaaaaaaaaa.1000").await;
         let mut auth = alone.auth().await;
@@ -430,9 +428,9 @@ fn a_login_beyond_the_bound_of_its_address_may_be_repeated() {
     /// More than the 1,024 places of one address, and the 50 wrong passwords that need not wait.
     const LOGINS: usize = 1200;
     run(async {
-        let daemon = Daemon::start(&["--bcrypt-cost=4", "--auth-failure-rate=1"]);
+        let daemon = start_daemon(&["--bcrypt-cost=4", "--auth-failure-rate=1"]).await;
         Users::of(&daemon, &[]).await;
-        let auth = AuthClient::new(daemon.channel().await);
+        let auth = daemon.client().await.auth;
         let wrong = async |_| auth.clone().authenticate(pb::AuthenticateRequest::default()).await;
         let mut logins: FuturesUnordered<_> = (0..LOGINS).map(wrong).collect();
         loop {

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Tests what all calls share: metadata, sizes, deadlines, and the refusal of unknown calls.
 
-use crate::support::{Daemon, raw_call, run};
+use crate::support::{raw_call, run, start_daemon};
 use cairn_proto::{etcdserverpb as pb, health, methods};
 use cairn_tests::request::{get, put};
 use http::uri::PathAndQuery;
@@ -30,8 +30,8 @@ fn told(error: &Status) -> (Code, &str) {
 #[test]
 fn unknown_paths_are_unimplemented_and_no_unary_method_is() {
     run(async {
-        let daemon = Daemon::start(&[]);
-        let channel = daemon.channel().await;
+        let daemon = start_daemon(&[]).await;
+        let channel = daemon.client().await.channel;
         for (path, text) in [
             ("/x.Y/Z", "unknown service x.Y"),
             ("/etcdserverpb.KV/Frob", "unknown method Frob for service etcdserverpb.KV"),
@@ -59,8 +59,8 @@ fn unknown_paths_are_unimplemented_and_no_unary_method_is() {
 #[test]
 fn a_message_above_the_limit_is_refused_in_etcds_words() {
     run(async {
-        let daemon = Daemon::start(&[]);
-        let mut kv = daemon.kv().await;
+        let daemon = start_daemon(&[]).await;
+        let mut kv = daemon.client().await.kv;
         let error = kv.put(put("k", vec![0; 1_572_864])).await.expect_err("too large for the log");
         assert_eq!(told(&error), (Code::InvalidArgument, "etcdserver: request is too large"));
         // The headers of key and value take three and five bytes.
@@ -77,8 +77,8 @@ fn a_message_above_the_limit_is_refused_in_etcds_words() {
         let response = kv.range(all).await.expect("answers have no limit").into_inner();
         let values: Vec<(usize, u8)> = response.kvs.iter().map(|kv| (kv.value.len(), kv.value[7])).collect();
         assert_eq!(values, [(1_000_000, 0), (1_000_000, 1), (1_000_000, 2)]);
-        let daemon = Daemon::start(&["--max-request-bytes=1000"]);
-        let error = daemon.kv().await.put(put("k", vec![0; 600_000])).await.expect_err("too large");
+        let daemon = start_daemon(&["--max-request-bytes=1000"]).await;
+        let error = daemon.client().await.kv.put(put("k", vec![0; 600_000])).await.expect_err("too large");
         assert_eq!(
             told(&error),
             (Code::ResourceExhausted, "grpc: received message larger than max (600007 vs. 525288)")
@@ -90,8 +90,8 @@ fn a_message_above_the_limit_is_refused_in_etcds_words() {
 #[test]
 fn metadata_is_read() {
     run(async {
-        let daemon = Daemon::start(&[]);
-        let mut kv = daemon.kv().await;
+        let daemon = start_daemon(&[]).await;
+        let mut kv = daemon.client().await.kv;
         let with = |name: &'static str, value: AsciiMetadataValue| {
             let mut request = Request::new(get("k"));
             request.metadata_mut().insert(name, value);
@@ -113,12 +113,12 @@ fn metadata_is_read() {
 fn packed_messages_are_taken_and_answered_alike() {
     use tonic::codec::CompressionEncoding::Gzip;
     run(async {
-        let daemon = Daemon::start(&[]);
-        let mut packed = daemon.kv().await.send_compressed(Gzip).accept_compressed(Gzip);
+        let daemon = start_daemon(&[]).await;
+        let mut packed = daemon.client().await.kv.send_compressed(Gzip).accept_compressed(Gzip);
         packed.put(put("k", vec![7; 100_000])).await.expect("put");
         let value = packed.range(get("k")).await.expect("read").into_inner().kvs.remove(0).value;
         assert_eq!(value, vec![7; 100_000]);
-        let plain = daemon.kv().await.range(get("k")).await.expect("read").into_inner();
+        let plain = daemon.client().await.kv.range(get("k")).await.expect("read").into_inner();
         assert_eq!(plain.kvs[0].value, value);
         // Decompressed, it is larger than the limit.
         let error = packed.put(put("k", vec![7; 3_000_000])).await.expect_err("too large");
@@ -133,11 +133,11 @@ fn packed_messages_are_taken_and_answered_alike() {
 #[test]
 fn the_callers_deadline_ends_a_wait() {
     run(async {
-        let daemon = Daemon::start(&[]);
-        let mut lock = daemon.lock().await;
+        let daemon = start_daemon(&[]).await;
+        let mut lock = daemon.client().await.lock;
         let held = cairn_proto::v3lockpb::LockRequest { name: "l".into(), lease: 0 };
         lock.lock(held.clone()).await.expect("free");
-        let address = &daemon.clients[0];
+        let address = daemon.address();
         let timeout = [("grpc-timeout", "200m")];
         let late = (4, "context deadline exceeded".to_owned());
         assert_eq!(raw_call(address, "/v3lockpb.Lock/Lock", &timeout, &held).await, late);
@@ -155,15 +155,15 @@ fn the_callers_deadline_ends_a_wait() {
 fn a_late_write_says_so_and_may_yet_be_done() {
     const ATTEMPTS: usize = 500;
     run(async {
-        let daemon = Daemon::start(&[]);
-        let mut kv = daemon.kv().await;
+        let daemon = start_daemon(&[]).await;
+        let mut kv = daemon.client().await.kv;
         let (mut late, mut done) = (0, 0);
         for attempt in 0..ATTEMPTS {
             let key = format!("k{attempt}");
             let put = pb::PutRequest { key: key.clone().into(), ..Default::default() };
             let timeout = format!("{}u", 20 + attempt);
             let headers = [("grpc-timeout", timeout.as_str())];
-            match raw_call(&daemon.clients[0], "/etcdserverpb.KV/Put", &headers, &put).await {
+            match raw_call(daemon.address(), "/etcdserverpb.KV/Put", &headers, &put).await {
                 (0, _) => continue,
                 (14, text) => assert_eq!(text, "etcdserver: request timed out"),
                 other => panic!("{other:?}"),
@@ -183,16 +183,16 @@ fn a_late_write_says_so_and_may_yet_be_done() {
 #[test]
 fn a_connection_carries_many_streams_and_a_bound_that_is_set() {
     run(async {
-        let daemon = Daemon::start(&[]);
-        let client = daemon.watch().await;
+        let daemon = start_daemon(&[]).await;
+        let client = daemon.client().await.watch;
         let mut open = Vec::new();
         for _ in 0..300 {
             let requests = futures_util::stream::pending::<pb::WatchRequest>();
             open.push(client.clone().watch(requests).await.expect("a stream"));
         }
-        daemon.kv().await.put(put("k", "v")).await.expect("others are served");
-        let daemon = Daemon::start(&["--max-concurrent-streams=2"]);
-        let client = daemon.watch().await;
+        daemon.client().await.kv.put(put("k", "v")).await.expect("others are served");
+        let daemon = start_daemon(&["--max-concurrent-streams=2"]).await;
+        let client = daemon.client().await.watch;
         let mut open = Vec::new();
         for _ in 0..2 {
             let requests = futures_util::stream::pending::<pb::WatchRequest>();
@@ -210,8 +210,8 @@ fn a_connection_carries_many_streams_and_a_bound_that_is_set() {
 #[test]
 fn authentication_is_off() {
     run(async {
-        let daemon = Daemon::start(&[]);
-        let channel = daemon.channel().await;
+        let daemon = start_daemon(&[]).await;
+        let channel = daemon.client().await.channel;
         let mut auth = pb::auth_client::AuthClient::new(channel);
         // rule: AU-3
         let status = auth.auth_status(pb::AuthStatusRequest {}).await.expect("open to all").into_inner();
@@ -224,8 +224,8 @@ fn authentication_is_off() {
 #[test]
 fn the_health_service_knows_the_empty_name() {
     run(async {
-        let daemon = Daemon::start(&[]);
-        let mut client = daemon.health().await;
+        let daemon = start_daemon(&[]).await;
+        let mut client = daemon.client().await.health;
         let name = |service: &str| health::HealthCheckRequest { service: service.into() };
         let serving = health::health_check_response::ServingStatus::Serving as i32;
         let unknown = health::health_check_response::ServingStatus::ServiceUnknown as i32;
@@ -244,17 +244,26 @@ fn the_health_service_knows_the_empty_name() {
 #[test]
 fn the_member_tells_of_itself() {
     run(async {
-        let daemon = Daemon::start(&["--name=m1", "--quota-backend-bytes=123456789"]);
-        let put =
-            daemon.kv().await.put(put("k", "v")).await.expect("put").into_inner().header.expect("a header");
-        let mut maintenance = daemon.maintenance().await;
+        let daemon = start_daemon(&["--name=m1", "--quota-backend-bytes=123456789"]).await;
+        let put = daemon
+            .client()
+            .await
+            .kv
+            .put(put("k", "v"))
+            .await
+            .expect("put")
+            .into_inner()
+            .header
+            .expect("a header");
+        let mut maintenance = daemon.client().await.maintenance;
         let status = maintenance.status(pb::StatusRequest {}).await.expect("status").into_inner();
         assert_eq!((status.version.as_str(), status.storage_version.as_str()), ("3.7.1", "3.7.0"));
         assert_eq!((status.leader, status.db_size_quota), (put.member_id, 123_456_789));
         assert_eq!(status.header.expect("a header").revision, 2);
         assert_eq!(status.downgrade_info, Some(pb::DowngradeInfo::default()));
         assert!(status.errors.is_empty() && status.raft_index >= status.raft_applied_index);
-        let list = daemon.cluster().await.member_list(pb::MemberListRequest { linearizable: true }).await;
+        let list =
+            daemon.client().await.cluster.member_list(pb::MemberListRequest { linearizable: true }).await;
         let list = list.expect("a list").into_inner();
         // rule: HDR-7
         assert_eq!(list.header.expect("a header").revision, 0);
@@ -281,13 +290,13 @@ fn the_member_tells_of_itself() {
 #[test]
 fn a_full_store_says_so_until_it_is_disarmed() {
     run(async {
-        let daemon = Daemon::start(&["--quota-backend-bytes=2000", "--quota-auto-disarm=false"]);
-        let mut kv = daemon.kv().await;
+        let daemon = start_daemon(&["--quota-backend-bytes=2000", "--quota-auto-disarm=false"]).await;
+        let mut kv = daemon.client().await.kv;
         let error = kv.put(put("k", vec![0; 2_000])).await.expect_err("full");
         assert_eq!(told(&error), (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded"));
         let found = kv.range(get("k")).await.expect("read").into_inner();
         assert_eq!(found.count, 0, "what is refused is not done");
-        let mut maintenance = daemon.maintenance().await;
+        let mut maintenance = daemon.client().await.maintenance;
         let status = maintenance.status(pb::StatusRequest {}).await.expect("status").into_inner();
         let member = status.header.expect("a header").member_id;
         assert_eq!(status.errors.len(), 1);

@@ -9,15 +9,15 @@ use crate::{
     certs::{Authority, ClientOptions, Files, Issued, files, peer_certificate},
     cluster::{CATCH_UP, PASSWORD, check_follows, close_to_strangers, get, log_in, write_past_the_log},
     members::{MemberUrls, Members, run},
-    support::{Daemon, assert_hidden, run_to_end, until},
+    support::{assert_hidden, everything, run_to_end, until},
 };
 use cairn_proto::etcdserverpb as pb;
 use cairn_tests::request::{put, with_token};
+use cairn_tests::server::Server;
 use rustix::process::Signal;
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use std::{fs, path::Path};
 use tempfile::TempDir;
-use tokio::task::block_in_place;
 use tonic::Code;
 
 const MEMBERS: usize = 3;
@@ -48,15 +48,12 @@ async fn term(members: &Members, i: usize) -> (u64, u64) {
 }
 
 /// Waits until the member was connected to each peer. Returns how often it has connected.
-fn connections(daemon: &mut Daemon) -> usize {
-    loop {
-        daemon.read_all();
-        let said = daemon.log.iter().filter(|line| line["msg"] == "established connection to a peer").count();
-        if said >= MEMBERS - 1 {
-            return said;
-        }
-        assert!(daemon.read_line(), "it ended: {:#?}", daemon.log);
-    }
+async fn connections(daemon: &mut Server) -> usize {
+    const CONNECTED: &str = "established connection to a peer";
+    let count = |lines: &[serde_json::Value]| lines.iter().filter(|line| line["msg"] == CONNECTED).count();
+    daemon.wait_for_lines(CONNECTED, |lines| count(lines) >= MEMBERS - 1).await;
+    daemon.read_all();
+    count(daemon.lines())
 }
 
 fn der(pem: &str) -> CertificateDer<'static> {
@@ -112,7 +109,8 @@ fn members_with_certificates_of_cairn_cert_elect_replicate_grow_and_rotate_and_t
         cert(dir.path(), line);
     }
     run(async {
-        let mut members = Members::start_at(all_urls(), |_, urls| from_cairn_cert(dir.path(), &urls.name));
+        let mut members =
+            Members::start_at(all_urls(), |_, urls| from_cairn_cert(dir.path(), &urls.name)).await;
         check_one_store(&members).await;
         // A follower asks the leader about the lease, over plain HTTP with TLS.
         let leader = members.leader().await;
@@ -125,8 +123,10 @@ fn members_with_certificates_of_cairn_cert_elect_replicate_grow_and_rotate_and_t
 
         // Every certificate is rotated while the members run.
         let before = term(&members, leader).await;
-        let connected: Vec<usize> =
-            block_in_place(|| (0..MEMBERS).map(|i| connections(members.member(i))).collect());
+        let mut connected = Vec::new();
+        for i in 0..MEMBERS {
+            connected.push(connections(members.member(i)).await);
+        }
         cert(dir.path(), "renew --within=400");
         for i in 0..MEMBERS {
             let fresh = fs::read_to_string(dir.path().join(format!("certs/m{i}.pem"))).expect("it is there");
@@ -135,12 +135,12 @@ fn members_with_certificates_of_cairn_cert_elect_replicate_grow_and_rotate_and_t
         check_one_store(&members).await;
         for (i, connected) in connected.into_iter().enumerate() {
             assert_eq!(term(&members, i).await, before, "nobody was elected");
-            let now = block_in_place(|| connections(members.member(i)));
+            let now = connections(members.member(i)).await;
             assert_eq!(now, connected, "a connection that stands is not touched");
         }
         // A new connection uses the new certificates at both ends.
-        let back = block_in_place(|| members.kill(follower));
-        block_in_place(|| members.restart(follower, back));
+        members.kill(follower);
+        members.restart(follower).await;
         check_one_store(&members).await;
 
         // A member that joins receives a snapshot.
@@ -163,7 +163,7 @@ fn members_with_certificates_of_cairn_cert_elect_replicate_grow_and_rotate_and_t
         })
         .await;
         let joined = members.join(urls, &from_cairn_cert(dir.path(), "m3"));
-        block_in_place(|| members.restart(joined, tempfile::tempdir().expect("a directory")));
+        members.restart(joined).await;
         check_follows(&mut members, joined, last).await;
 
         let mut secrets = vec![PASSWORD.to_owned(), token[..16].to_owned()];
@@ -176,10 +176,10 @@ fn members_with_certificates_of_cairn_cert_elect_replicate_grow_and_rotate_and_t
         for i in members.live() {
             let address = members.urls(i).client.replace("http://", "");
             let metrics = crate::http::get(&address, "/metrics").await.body;
-            let mut daemon = members.take(i);
+            let daemon = members.member(i);
             daemon.signal(Signal::KILL);
-            block_in_place(|| daemon.wait());
-            assert_hidden(&daemon.everything(&[&metrics]), &secrets);
+            daemon.ended().await;
+            assert_hidden(&everything(daemon, &[&metrics]), &secrets);
         }
     });
 }
@@ -195,7 +195,7 @@ struct Trio {
 const LIST: &str = "list.crl";
 
 impl Trio {
-    fn start() -> Trio {
+    async fn start() -> Trio {
         let (authority, dir) = (Authority::new("the authority"), tempfile::tempdir().expect("a directory"));
         let files = files(dir.path());
         let ca = files.put("ca.pem", authority.pem());
@@ -211,7 +211,8 @@ impl Trio {
                 "--peer-client-cert-auth".into(),
                 "--peer-cert-allowed-cn=m0,m1,m2".into(),
             ]
-        });
+        })
+        .await;
         Trio { authority, dir, members }
     }
 
@@ -221,31 +222,32 @@ impl Trio {
 
     /// Kills the last member and starts it again. Waits until the first member has refused it in both directions, and
     /// it has logged the refusal itself. Then calls `mend`, and waits until the member is accepted again.
-    fn refuse_the_last(&mut self, refused: &RejectionLines, mend: impl Fn(&Trio)) {
+    async fn refuse_the_last(&mut self, refused: &RejectionLines, mend: impl Fn(&Trio)) {
         let last = MEMBERS - 1;
         let url = self.members.urls(last).peer;
-        let dir = self.members.kill(last);
-        let mut daemon = self.members.spawn(last, dir);
+        self.members.kill(last);
+        self.members.member(last).begin();
         let first = self.members.member(0);
         let dialled = |line: &serde_json::Value| {
             line["msg"] == "no connection to a peer"
                 && line["url"] == url
                 && line["error"] == refused.dialling
         };
-        first.wait_for_line(refused.dialling, dialled);
+        first.wait_for_line(refused.dialling, dialled).await;
         let listened = |line: &serde_json::Value| {
             line["msg"] == "rejected connection on peer endpoint" && line["error"] == refused.listening
         };
-        first.wait_for_line(refused.listening, listened);
+        first.wait_for_line(refused.listening, listened).await;
         let said = |line: &serde_json::Value| {
             line["msg"] == "no connection to a peer"
                 && line["error"].as_str().is_some_and(|error| error.contains(refused.told))
         };
-        daemon.wait_for_line(refused.told, said);
+        let daemon = self.members.member(last);
+        daemon.wait_for_line(refused.told, said).await;
         daemon.read_all();
-        assert!(!daemon.has_logged("established connection to a peer"), "{:#?}", daemon.log);
+        assert!(!daemon.has_logged("established connection to a peer"), "{:#?}", daemon.lines());
         mend(self);
-        self.members.put_back(last, daemon.ready());
+        self.members.member(last).begun().await;
     }
 }
 
@@ -272,7 +274,7 @@ struct RejectionLines {
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn a_member_that_cannot_be_verified_is_refused_at_both_ends_until_its_files_are_mended() {
     run(async {
-        let mut trio = Trio::start();
+        let mut trio = Trio::start().await;
         let good = issue(&trio.authority, "m2", 0xB0);
         let elsewhere = ClientOptions { name: "m2", hosts: &["10.9.9.9"], ..ClientOptions::default() };
         let cases = [
@@ -307,7 +309,7 @@ fn a_member_that_cannot_be_verified_is_refused_at_both_ends_until_its_files_are_
         for (bad, refused) in cases {
             show(&trio.files(), "m2", &bad);
             let mend = |trio: &Trio| drop(show(&trio.files(), "m2", &good));
-            block_in_place(|| trio.refuse_the_last(&refused, mend));
+            trio.refuse_the_last(&refused, mend).await;
             check_one_store(&trio.members).await;
         }
     });
@@ -318,11 +320,11 @@ fn a_member_that_cannot_be_verified_is_refused_at_both_ends_until_its_files_are_
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn a_revoked_member_is_refused_by_those_that_it_dials_and_those_that_dial_it() {
     run(async {
-        let mut trio = Trio::start();
+        let mut trio = Trio::start().await;
         check_one_store(&trio.members).await;
         trio.files().put(LIST, trio.authority.revoke(&[0xA2]));
         // It dials again, because the revocation has closed its connections.
-        block_in_place(|| trio.members.member(0).wait_for("rejected connection on peer endpoint"));
+        trio.members.member(0).wait_for("rejected connection on peer endpoint").await;
         let refused = RejectionLines {
             dialling: "transport: certificate serial a2 revoked: it is in the CRL for peers: issue another one, if its \
                        holder is a member",
@@ -331,7 +333,7 @@ fn a_revoked_member_is_refused_by_those_that_it_dials_and_those_that_dial_it() {
         };
         let fresh = issue(&trio.authority, "m2", 0xB2);
         let mend = |trio: &Trio| drop(show(&trio.files(), "m2", &fresh));
-        block_in_place(|| trio.refuse_the_last(&refused, mend));
+        trio.refuse_the_last(&refused, mend).await;
         check_one_store(&trio.members).await;
     });
 }
@@ -341,11 +343,11 @@ fn a_revoked_member_is_refused_by_those_that_it_dials_and_those_that_dial_it() {
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn members_that_make_their_own_certificates_talk_under_tls_and_verify_nobody() {
     run(async {
-        let mut members = Members::start_at(all_urls(), |_, _| vec!["--peer-auto-tls".into()]);
+        let mut members = Members::start_at(all_urls(), |_, _| vec!["--peer-auto-tls".into()]).await;
         check_one_store(&members).await;
         for i in 0..MEMBERS {
             let daemon = members.member(i);
-            assert!(daemon.has_logged("peer auto TLS encrypts and verifies nobody"), "{:#?}", daemon.log);
+            assert!(daemon.has_logged("peer auto TLS encrypts and verifies nobody"), "{:#?}", daemon.lines());
             let made = daemon.data_dir().join("fixtures/peer/cert.pem");
             let made = fs::read_to_string(made).expect("it was made");
             assert_eq!(certificate_at(&members.urls(i)).await, der(&made));

@@ -15,8 +15,6 @@ use cairn_mvcc::{HASHED_STORE_BYTES_MAX, PutOp, SCHEMA, Store};
 use cairn_proto::etcdserverpb::{self as pb, AlarmType};
 use cairn_tests::scale;
 use rustix::process::Signal;
-use tempfile::TempDir;
-use tokio::task::block_in_place;
 
 const MEMBERS: usize = 3;
 const OFTEN: &str = "--compact-hash-check-time=200ms";
@@ -45,16 +43,16 @@ async fn fill(urls: &MemberUrls, mib: usize) {
 }
 
 /// Puts the key `k`, and kills the member `odd` before that is in its tree file. Puts another value there in its
-/// place. Returns the member's directory, and the revision of the put.
-async fn plant(trio: &mut Members, odd: usize) -> (TempDir, i64) {
+/// place. Returns the revision of the put.
+async fn plant(trio: &mut Members, odd: usize) -> i64 {
     let urls = trio.urls(odd);
     put_somehow(&urls, "before").await;
     fold(&urls).await;
     let revision = put(&urls, "k", "v").await.expect("written");
     let status = urls.maintenance().await.status(pb::StatusRequest {}).await.expect("a status").into_inner();
-    let dir = block_in_place(|| trio.kill(odd));
-    let (db, _) =
-        Db::open(&dir.path().join("data/member"), SCHEMA, Options::default()).expect("it has ended");
+    trio.kill(odd);
+    let dir = trio.member(odd).data_dir().join("member");
+    let (db, _) = Db::open(&dir, SCHEMA, Options::default()).expect("it has ended");
     let mut store = Store::open(db.clone()).expect("it opens");
     let mut batch = store.batch().expect("it begins");
     let other = PutOp { key: "k".into(), value: Some("w".into()), lease: Some(0), prev_kv: false };
@@ -62,7 +60,7 @@ async fn plant(trio: &mut Members, odd: usize) -> (TempDir, i64) {
     batch.commit(status.raft_applied_index, status.raft_term).expect("it commits");
     db.checkpoint().expect("a checkpoint");
     db.confirm().expect("durable");
-    (dir, revision)
+    revision
 }
 
 // rule: CO-4
@@ -72,22 +70,21 @@ fn another_value_in_old_data_is_found_at_any_size() {
     // A full run has more than compactions leave hashes for. Here the slices are alone because nothing compacts.
     let mib = scale::count(20, HASHED_STORE_BYTES_MAX as usize / MIB + 20);
     run(async {
-        let mut trio = Members::start(MEMBERS, &[OFTEN]);
+        let mut trio = Members::start(MEMBERS, &[OFTEN]).await;
         let leader = trio.leader().await;
         let (urls, odd) = (trio.urls(leader), (leader + 1) % MEMBERS);
         let id = trio.id(odd).await;
         fill(&urls, mib).await;
-        let (dir, planted) = plant(&mut trio, odd).await;
+        let planted = plant(&mut trio, odd).await;
         // The other two compare the next changes, so the planted one is not recent any more when its member returns.
         let after = put_somehow(&urls, "after").await;
         let is_past = |line: &serde_json::Value| {
             line["msg"] == "finished a round of comparisons" && line["revision"].as_i64() >= Some(after)
         };
-        block_in_place(|| trio.member(leader).wait_for_line("a round after the put", is_past));
+        trio.member(leader).wait_for_line("a round after the put", is_past).await;
         assert_eq!(alarms(&urls).await, []);
 
-        let daemon = trio.spawn_with(odd, dir, &["--feature-gates=InitialCorruptCheck=false"]);
-        trio.put_back(odd, block_in_place(|| daemon.ready()));
+        trio.spawn(odd, &["--feature-gates=InitialCorruptCheck=false"]).begun().await;
         let raised = seen("the list of alarms", || alarms(&urls), |alarms| !alarms.is_empty()).await;
         assert_eq!(raised, [(id, AlarmType::Corrupt)]);
         let leader = trio.leader().await;
@@ -97,7 +94,7 @@ fn another_value_in_old_data_is_found_at_any_size() {
                 && *slice.start() > Some(2)
                 && slice.contains(&Some(planted))
         };
-        block_in_place(|| trio.member(leader).wait_for_line("the slice", names_slice));
+        trio.member(leader).wait_for_line("the slice", names_slice).await;
     });
 }
 
@@ -106,16 +103,16 @@ fn another_value_in_old_data_is_found_at_any_size() {
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn a_member_whose_newest_changes_differ_does_not_start_without_a_hash_of_its_whole_store() {
     run(async {
-        let mut trio = Members::start(MEMBERS, &[]);
+        let mut trio = Members::start(MEMBERS, &[]).await;
         let leader = trio.leader().await;
         let (odd, other) = ((leader + 1) % MEMBERS, (leader + 2) % MEMBERS);
-        let (dir, planted) = plant(&mut trio, odd).await;
+        let planted = plant(&mut trio, odd).await;
         // With another compact revision, hashes of whole stores cannot be compared.
         compact(&trio.urls(other), planted).await.expect("compacted");
         put_somehow(&trio.urls(leader), "after").await;
-        let mut refused = trio.spawn(odd, dir);
-        block_in_place(|| wait_for_refusal(&mut refused));
-        assert_eq!(refused.wait().code(), Some(6), "{:#?}", refused.log);
+        let refused = trio.spawn(odd, &[]);
+        wait_for_refusal(refused).await;
+        assert_eq!(refused.ended().await.code(), Some(6), "{:#?}", refused.lines());
     });
 }
 
@@ -125,20 +122,16 @@ fn a_new_leader_continues_the_round_and_reads_no_slice_twice() {
     const STORE_MIB: usize = 40;
     run(async {
         // With this gate off, the members fill their stores without a comparison.
-        let mut trio = Members::start(MEMBERS, &["--feature-gates=CompactHashCheck=false"]);
+        let mut trio = Members::start(MEMBERS, &["--feature-gates=CompactHashCheck=false"]).await;
         fill(&trio.urls(trio.leader().await), STORE_MIB).await;
         assert_eq!(trio.hashes().await.len(), 1, "all have the same");
-        let dirs: Vec<_> = (0..MEMBERS).map(|i| block_in_place(|| trio.kill(i))).collect();
+        (0..MEMBERS).for_each(|i| trio.kill(i));
         // The first period begins when all are ready. The next round is not due before the test ends.
         let flags = [
             "--compact-hash-check-time=2s",
             "--feature-gates=CompactHashCheck=true,InitialCorruptCheck=false",
         ];
-        let spawned: Vec<_> =
-            dirs.into_iter().enumerate().map(|(i, dir)| trio.spawn_with(i, dir, &flags)).collect();
-        for (i, daemon) in spawned.into_iter().enumerate() {
-            trio.put_back(i, block_in_place(|| daemon.ready()));
-        }
+        trio.start_all(&flags).await;
         let leader = trio.leader().await;
         let [urls, other] = [1, 2].map(|n| trio.urls((leader + n) % MEMBERS));
         metric_above(&trio.urls(leader), PERCENT, 0).await;
@@ -148,7 +141,7 @@ fn a_new_leader_continues_the_round_and_reads_no_slice_twice() {
             );
         }
         metric_above(&urls, PERCENT, 0).await;
-        block_in_place(|| trio.kill(leader));
+        trio.kill(leader);
         seen(PERCENT, || metric(&urls, PERCENT), |percent| *percent == 100).await;
         // Only the slice that the old leader had begun may be read again. A new round would add two.
         let read_mib = metric(&urls, READ_BYTES).await / MIB;
@@ -173,7 +166,7 @@ async fn churn(urls: &MemberUrls) {
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn writes_compactions_restarts_and_a_frozen_member_raise_no_alarm() {
     run(async {
-        let mut trio = Members::start(MEMBERS, &["--compact-hash-check-time=5ms"]);
+        let mut trio = Members::start(MEMBERS, &["--compact-hash-check-time=5ms"]).await;
         for _ in 0..scale::count(1, 5) {
             let leader = trio.leader().await;
             let follower = (leader + 1) % MEMBERS;
@@ -181,9 +174,9 @@ fn writes_compactions_restarts_and_a_frozen_member_raise_no_alarm() {
             trio.member(follower).signal(Signal::STOP);
             churn(&trio.urls(leader)).await;
             trio.member(follower).signal(Signal::CONT);
-            let dir = block_in_place(|| trio.kill(leader));
+            trio.kill(leader);
             churn(&trio.urls(follower)).await;
-            block_in_place(|| trio.restart(leader, dir));
+            trio.restart(leader).await;
             churn(&trio.urls(follower)).await;
         }
         let urls = trio.urls(trio.leader().await);
@@ -192,7 +185,7 @@ fn writes_compactions_restarts_and_a_frozen_member_raise_no_alarm() {
         for i in 0..MEMBERS {
             metric_above(&trio.urls(i), FINISHED, finished - 1).await;
             trio.member(i).read_all();
-            assert!(!trio.member(i).has_logged("differ"), "member {i}: {:#?}", trio.member(i).log);
+            assert!(!trio.member(i).has_logged("differ"), "member {i}: {:#?}", trio.member(i).lines());
         }
     });
 }
@@ -200,7 +193,7 @@ fn writes_compactions_restarts_and_a_frozen_member_raise_no_alarm() {
 #[test]
 fn only_a_member_may_ask_and_a_single_member_reads_nothing() {
     run(async {
-        let alone = Members::start(1, &["--compact-hash-check-time=1ms"]);
+        let alone = Members::start(1, &["--compact-hash-check-time=1ms"]).await;
         let urls = alone.urls(0);
         churn(&urls).await;
         let question = r#"{"slice":{"start":[0,0],"end":[2,0],"horizon":40}}"#;

@@ -2,23 +2,25 @@
 //! Tests calls with many messages: watches, renewals, large ranges.
 
 use crate::{
-    support::{Daemon, run},
+    support::{default_channel, run, start_daemon},
     web::send,
 };
 use cairn_core::watch::outbox::BUSY_RESPONSES;
 use cairn_proto::{etcdserverpb as pb, mvccpb};
 use cairn_tests::request::{put, watch};
+use cairn_tests::server::Server;
 use futures_util::{future::join_all, stream};
 use tokio::sync::mpsc;
 use tonic::{Code, Streaming};
 
 /// Opens a watch stream. Returns the sender for its requests, and its responses.
-async fn open(daemon: &Daemon) -> (mpsc::UnboundedSender<pb::WatchRequest>, Streaming<pb::WatchResponse>) {
+async fn open(daemon: &Server) -> (mpsc::UnboundedSender<pb::WatchRequest>, Streaming<pb::WatchResponse>) {
     let (send, receive) = mpsc::unbounded_channel();
     let requests = stream::unfold(receive, |mut receive: mpsc::UnboundedReceiver<_>| async move {
         receive.recv().await.map(|request| (request, receive))
     });
-    let responses = daemon.watch().await.watch(requests).await.expect("open").into_inner();
+    let mut client = pb::watch_client::WatchClient::new(default_channel(daemon).await);
+    let responses = client.watch(requests).await.expect("open").into_inner();
     (send, responses)
 }
 
@@ -33,7 +35,7 @@ async fn next(responses: &mut Streaming<pb::WatchResponse>) -> pb::WatchResponse
 #[test]
 fn a_watch_goes_on_after_the_clients_half_close() {
     run(async {
-        let daemon = Daemon::start(&[]);
+        let daemon = start_daemon(&[]).await;
         let (requests, mut responses) = open(&daemon).await;
         requests.send(pb::WatchRequest { request_union: None }).expect("open");
         for key in ["a", "b", "c"] {
@@ -44,7 +46,7 @@ fn a_watch_goes_on_after_the_clients_half_close() {
             let created = next(&mut responses).await;
             assert_eq!((created.watch_id, created.created, created.canceled), (id, true, false));
         }
-        let mut kv = daemon.kv().await;
+        let mut kv = daemon.client().await.kv;
         for round in 2..5 {
             kv.put(put("b", "v")).await.expect("put");
             let event = next(&mut responses).await;
@@ -62,12 +64,12 @@ fn a_watch_goes_on_after_the_clients_half_close() {
 fn a_client_that_does_not_read_neither_loses_events_nor_holds_up_others() {
     const PUTS: i64 = 400;
     run(async {
-        let daemon = Daemon::start(&[]);
+        let daemon = start_daemon(&[]).await;
         let (requests, mut slow) = open(&daemon).await;
         for _ in 0..300 {
             requests.send(watch("k", "l")).expect("open");
         }
-        let mut kv = daemon.kv().await;
+        let mut kv = daemon.client().await.kv;
         for i in 0..PUTS {
             kv.put(put(format!("k{}", i % 7), "some value")).await.expect("others are served");
         }
@@ -94,7 +96,7 @@ fn a_client_that_does_not_read_neither_loses_events_nor_holds_up_others() {
 #[test]
 fn a_cancelled_call_is_counted_as_cancelled() {
     run(async {
-        let daemon = Daemon::start(&[]);
+        let daemon = start_daemon(&[]).await;
         let (requests, mut responses) = open(&daemon).await;
         requests.send(watch("a", "")).expect("open");
         next(&mut responses).await;
@@ -102,7 +104,7 @@ fn a_cancelled_call_is_counted_as_cancelled() {
         let row = "grpc_server_handled_total{grpc_code=\"Canceled\",grpc_method=\"Watch\",\
                    grpc_service=\"etcdserverpb.Watch\",grpc_type=\"bidi_stream\"} 1";
         crate::support::until(|| async {
-            let body = crate::http::get(&daemon.clients[0], "/metrics").await.body;
+            let body = crate::http::get(daemon.address(), "/metrics").await.body;
             body.lines().any(|line| line == row).then_some(())
         })
         .await;
@@ -115,8 +117,8 @@ fn a_cancelled_call_is_counted_as_cancelled() {
 #[test]
 fn renewals_are_answered_one_by_one_and_end_with_the_client() {
     run(async {
-        let daemon = Daemon::start(&[]);
-        let mut lease = daemon.lease().await;
+        let daemon = start_daemon(&[]).await;
+        let mut lease = daemon.client().await.lease;
         let id = lease
             .lease_grant(pb::LeaseGrantRequest { ttl: 60, id: 0 })
             .await
@@ -138,13 +140,13 @@ fn renewals_are_answered_one_by_one_and_end_with_the_client() {
 #[test]
 fn a_lease_past_its_deadline_is_not_revived() {
     run(async {
-        let daemon = Daemon::start(&[]);
-        let mut lease = daemon.lease().await;
+        let daemon = start_daemon(&[]).await;
+        let mut lease = daemon.client().await.lease;
         let granted =
             lease.lease_grant(pb::LeaseGrantRequest { ttl: 1, id: 7 }).await.expect("granted").into_inner();
         assert_eq!(granted.ttl, 2, "the least there is");
         let (requests, mut responses) = open(&daemon).await;
-        let mut kv = daemon.kv().await;
+        let mut kv = daemon.client().await.kv;
         kv.put(pb::PutRequest { key: "l".into(), lease: 7, ..Default::default() }).await.expect("put");
         requests.send(watch("l", "")).expect("open");
         next(&mut responses).await;
@@ -167,8 +169,8 @@ fn a_lease_past_its_deadline_is_not_revived() {
 fn a_range_in_chunks_joins_to_the_whole() {
     const KEYS: usize = 500;
     run(async {
-        let daemon = Daemon::start(&[]);
-        let mut kv = daemon.kv().await;
+        let daemon = start_daemon(&[]).await;
+        let mut kv = daemon.client().await.kv;
         for i in 0..KEYS {
             kv.put(put(format!("k{i:05}"), "value")).await.expect("put");
         }
@@ -224,8 +226,8 @@ fn a_range_in_chunks_joins_to_the_whole() {
 }
 
 /// Makes this many puts at once.
-async fn put_at_once(daemon: &Daemon, puts: usize) {
-    let kv = daemon.kv().await;
+async fn put_at_once(daemon: &Server, puts: usize) {
+    let kv = daemon.client().await.kv;
     let one = async |_| kv.clone().put(put("k", "v")).await.expect("put");
     join_all((0..puts).map(one)).await;
 }
@@ -248,7 +250,7 @@ async fn count_separate(responses: &mut Streaming<pb::WatchResponse>, events: us
 #[test]
 fn thirty_simultaneous_puts_make_thirty_responses_over_grpc_and_json() {
     run(async {
-        let daemon = Daemon::start(&[]);
+        let daemon = start_daemon(&[]).await;
         let (requests, mut responses) = open(&daemon).await;
         requests.send(watch("k", "")).expect("open");
         assert!(next(&mut responses).await.created);
@@ -274,7 +276,7 @@ fn a_busy_stream_gathers_revisions_unless_the_flag_forbids_it() {
     const PUTS: usize = 2;
     run(async {
         for gathers in [true, false] {
-            let daemon = Daemon::start(if gathers { &[] } else { &["--watch-gather-revisions=false"] });
+            let daemon = start_daemon(if gathers { &[] } else { &["--watch-gather-revisions=false"] }).await;
             let (requests, mut responses) = open(&daemon).await;
             (0..WATCHERS).for_each(|_| requests.send(watch("k", "")).expect("open"));
             for _ in 0..WATCHERS {

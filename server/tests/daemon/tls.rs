@@ -9,13 +9,14 @@ use crate::{
     certs::{Authority, Client, ClientOptions, Issued, files},
     frames::{self, PING},
     gateway::KEY,
-    support::{Daemon, WAIT_MAX, run, run_to_end, until},
+    support::{WAIT_MAX, idle_daemon, run, run_to_end, start_daemon, until},
     web::{self, Headers, Reply, UPGRADE},
 };
 use cairn_proto::{
     authpb::{Permission, UserAddOptions, permission::Type},
     etcdserverpb::{self as pb, auth_client::AuthClient, kv_client::KvClient},
 };
+use cairn_tests::server::{Listener, Server};
 use rustls::{CipherSuite, HandshakeKind, ProtocolVersion};
 use std::{fs, os::unix::fs::PermissionsExt as _, time::Instant};
 use tonic::transport::Channel;
@@ -26,16 +27,16 @@ const HTTPS: &str = "--listen-client-urls=https://127.0.0.1:0";
 struct Secured {
     authority: Authority,
     dir: tempfile::TempDir,
-    daemon: Daemon,
+    daemon: Server,
 }
 
 impl Secured {
-    fn start(flags: &[&str]) -> Secured {
-        Self::start_showing(ClientOptions::default(), |_, _| Vec::new(), flags)
+    async fn start(flags: &[&str]) -> Secured {
+        Self::start_showing(ClientOptions::default(), |_, _| Vec::new(), flags).await
     }
 
     /// Starts a daemon. `more` writes files and returns the flags for them.
-    fn start_showing(
+    async fn start_showing(
         ask: ClientOptions<'_>,
         more: impl FnOnce(&Authority, &crate::certs::Files) -> Vec<String>,
         flags: &[&str],
@@ -47,12 +48,12 @@ impl Secured {
         all.extend(more(&authority, &files));
         all.extend(flags.iter().map(|flag| (*flag).to_owned()));
         let all: Vec<&str> = all.iter().map(String::as_str).collect();
-        let daemon = Daemon::start(&all);
+        let daemon = start_daemon(&all).await;
         Secured { authority, dir, daemon }
     }
 
     fn address(&self) -> &str {
-        &self.daemon.clients[0]
+        self.daemon.address()
     }
 
     fn issue(&self, name: &str, serial: u64) -> Issued {
@@ -86,7 +87,7 @@ async fn enters(client: &Client, address: &str) -> bool {
 // rule: TL-4
 #[test]
 fn one_secure_port_serves_grpc_and_http_1_to_clients_that_offer_it_or_nothing() {
-    let secured = Secured::start(&[]);
+    let secured = run(Secured::start(&[]));
     assert!(secured.daemon.has_logged("serving client traffic securely"));
     assert!(!secured.daemon.has_logged("insecurely"));
     run(async {
@@ -110,7 +111,7 @@ fn one_secure_port_serves_grpc_and_http_1_to_clients_that_offer_it_or_nothing() 
         assert!(client.connect(address, &["spdy/1"]).await.is_err());
     });
     let mut daemon = secured.daemon;
-    daemon.wait_for("rejected connection on client endpoint");
+    run(daemon.wait_for("rejected connection on client endpoint"));
 }
 
 // rule: TL-4
@@ -119,12 +120,12 @@ fn http_and_https_urls_of_one_address_are_told_apart_by_the_first_byte() {
     let port =
         std::net::TcpListener::bind("127.0.0.1:0").and_then(|l| l.local_addr()).expect("a port").port();
     let both = format!("--listen-client-urls=http://127.0.0.1:{port},https://127.0.0.1:{port}");
-    let secured = Secured::start(&[&both]);
+    let secured = run(Secured::start(&[&both]));
     assert!(secured.daemon.has_logged("serving client traffic securely"));
     assert!(secured.daemon.has_logged("insecurely"));
     run(async {
         assert!(enters(&secured.client(None), secured.address()).await);
-        assert_eq!(put(secured.daemon.channel().await, "plain").await.expect("put"), 3);
+        assert_eq!(put(secured.daemon.client().await.channel, "plain").await.expect("put"), 3);
     });
 }
 
@@ -133,7 +134,7 @@ fn http_and_https_urls_of_one_address_are_told_apart_by_the_first_byte() {
 fn under_tls_pings_have_a_policy_only_on_a_port_that_serves_nothing_but_grpc() {
     const PINGS: usize = 200;
     for (flags, answered) in [(&[][..], PINGS), (&["--listen-client-http-urls=https://127.0.0.1:0"], 3)] {
-        let secured = Secured::start(flags);
+        let secured = run(Secured::start(flags));
         let said = frames::frame(PING, 0, 0, &[0; 8]).repeat(PINGS);
         let pongs = run(async {
             let stream = secured.client(None).connect(secured.address(), &["h2"]).await;
@@ -151,7 +152,7 @@ fn under_tls_pings_have_a_policy_only_on_a_port_that_serves_nothing_but_grpc() {
 #[test]
 fn a_client_that_stops_sending_under_tls_gets_its_answer() {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-    let secured = Secured::start(&[]);
+    let secured = run(Secured::start(&[]));
     run(async {
         for closes_tls in [true, false] {
             let mut stream = secured.client(None).connect(secured.address(), &[]).await.expect("a stream");
@@ -173,7 +174,7 @@ fn a_socket_of_a_file_can_be_secure() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("s:1");
     let url = format!("--listen-client-urls=unixs://{}", path.display());
-    let secured = Secured::start(&[&url]);
+    let secured = run(Secured::start(&[&url]));
     run(async {
         let stream = tokio::net::UnixStream::connect(&path).await.expect("it listens");
         let name = rustls::pki_types::ServerName::try_from("localhost").expect("a name");
@@ -189,7 +190,7 @@ fn client_certificates_are_asked_for_and_verified_where_authorities_are_named() 
     let authorities = |authority: &Authority, files: &crate::certs::Files| {
         vec![format!("--trusted-ca-file={}", files.put("ca.pem", authority.pem()))]
     };
-    let secured = Secured::start_showing(ClientOptions::default(), authorities, &[]);
+    let secured = run(Secured::start_showing(ClientOptions::default(), authorities, &[]));
     let stranger = Authority::new("a stranger").issue(ClientOptions::default());
     let late = secured.authority.issue(ClientOptions { days: 0, ..ClientOptions::default() });
     run(async {
@@ -200,20 +201,17 @@ fn client_certificates_are_asked_for_and_verified_where_authorities_are_named() 
         }
     });
     let mut daemon = secured.daemon;
-    let errors = |daemon: &Daemon| -> Vec<String> {
-        let lines = daemon.log.iter().filter(|line| line["msg"] == "rejected connection on client endpoint");
-        lines.map(|line| line["error"].as_str().unwrap_or_default().to_owned()).collect()
-    };
     for expected in [
         "tls: client didn't provide a certificate",
         "tls: failed to verify certificate: x509: certificate signed by unknown authority",
         "tls: failed to verify certificate: x509: certificate has expired or is not yet valid",
     ] {
-        while !errors(&daemon).iter().any(|error| error == expected) {
-            assert!(daemon.read_line(), "never {expected:?}: {:#?}", daemon.log);
-        }
+        let is_rejection = |line: &serde_json::Value| {
+            line["msg"] == "rejected connection on client endpoint" && line["error"] == expected
+        };
+        run(daemon.wait_for_line(expected, is_rejection));
     }
-    let line = daemon.log.iter().find(|line| line["msg"] == "rejected connection on client endpoint");
+    let line = daemon.lines().iter().find(|line| line["msg"] == "rejected connection on client endpoint");
     let line = line.expect("it was said");
     assert!(line["remote-addr"].as_str().is_some_and(|from| from.starts_with("127.0.0.1:")), "{line}");
     assert_eq!(line["server-name"], "localhost");
@@ -222,11 +220,11 @@ fn client_certificates_are_asked_for_and_verified_where_authorities_are_named() 
 // rule: TL-6
 #[test]
 fn a_certificate_must_be_valid_for_an_allowed_host() {
-    let secured = Secured::start_showing(
+    let secured = run(Secured::start_showing(
         ClientOptions::default(),
         trusting,
         &["--client-cert-allowed-hostname=a.example.org,b.example.org"],
-    );
+    ));
     run(async {
         for (hosts, expected) in [
             (&["a.example.org"][..], true),
@@ -245,9 +243,9 @@ fn a_certificate_must_be_valid_for_an_allowed_host() {
         }
     });
     let mut daemon = secured.daemon;
-    daemon.wait_for("rejected connection on client endpoint");
+    run(daemon.wait_for("rejected connection on client endpoint"));
     let failed = |line: &serde_json::Value| line["error"] == "client certificate authentication failed";
-    assert!(daemon.log.iter().any(failed), "{:#?}", daemon.log);
+    assert!(daemon.lines().iter().any(failed), "{:#?}", daemon.lines());
 }
 
 // rule: TL-6
@@ -263,8 +261,8 @@ fn a_peer_must_have_an_allowed_common_name() {
             "--peer-cert-allowed-cn=m1,m2".into(),
         ]
     };
-    let secured = Secured::start_showing(ClientOptions::default(), peers, &["--log-level=debug"]);
-    let peer = secured.daemon.peers[0].clone();
+    let secured = run(Secured::start_showing(ClientOptions::default(), peers, &["--log-level=debug"]));
+    let peer = secured.daemon.addresses(Listener::Peer)[0].to_owned();
     run(async {
         for (name, expected) in [("m1", true), ("m2", true), ("m3", false), ("", false)] {
             let client = secured.client(Some(&secured.issue(name, 9)));
@@ -272,7 +270,7 @@ fn a_peer_must_have_an_allowed_common_name() {
         }
     });
     let mut daemon = secured.daemon;
-    daemon.wait_for("rejected connection on peer endpoint");
+    run(daemon.wait_for("rejected connection on peer endpoint"));
 }
 
 const PAGE: &str = include_str!("../../../docs/security-setup.md");
@@ -280,7 +278,7 @@ const PAGE: &str = include_str!("../../../docs/security-setup.md");
 // rule: TL-14
 #[test]
 fn the_certificates_of_users_do_not_open_the_peer_port_that_the_page_sets_up() {
-    let dir = tempfile::tempdir().expect("a directory");
+    let mut daemon = idle_daemon(&[]);
     let (page, _) = PAGE.split_once("\n## ").expect("the setup comes first");
     let typed = page.lines().filter_map(|line| line.strip_prefix("$ cairn cert "));
     let typed = typed.map(|line| line.split(" | ").next().expect("a first part"));
@@ -288,7 +286,7 @@ fn the_certificates_of_users_do_not_open_the_peer_port_that_the_page_sets_up() {
     assert!(typed.contains(&"issue client root"), "{typed:?}");
     for line in typed {
         let words: Vec<&str> = std::iter::once("cert").chain(line.split_whitespace()).collect();
-        let (status, _, said) = run_to_end(&words, dir.path());
+        let (status, _, said) = run_to_end(&words, daemon.dir());
         assert_eq!(status, Some(0), "{line}: {said}");
     }
     let is_ours = |word: &&str| word.starts_with("--peer-") && !word.starts_with("--peer-urls");
@@ -301,11 +299,11 @@ fn the_certificates_of_users_do_not_open_the_peer_port_that_the_page_sets_up() {
     let of_users = |name| {
         format!("the certificate of {name:?} is for clients alone, and does not open the port for members")
     };
-    let mut dir = dir;
     for (named, error) in [(vec![], None), (named, Some("client certificate authentication failed"))] {
         let listen = vec!["--listen-peer-urls=https://127.0.0.1:0"];
-        let mut daemon = Daemon::start_in(dir, &[listen, as_before.clone(), named].concat());
-        let (certs, peer) = (daemon.path().join("certs"), daemon.peers[0].clone());
+        daemon.begin_with(&[listen, as_before.clone(), named].concat());
+        run(daemon.begun());
+        let (certs, peer) = (daemon.dir().join("certs"), daemon.addresses(Listener::Peer)[0].to_owned());
         run(async {
             for (name, is_member) in [("members", true), ("root", false), ("alice", false)] {
                 let client = Client::of_files(&certs, name);
@@ -318,9 +316,9 @@ fn the_certificates_of_users_do_not_open_the_peer_port_that_the_page_sets_up() {
                 let advice = line["advice"].as_str().unwrap_or_default();
                 line["error"] == error && advice.contains("--peer-cert-allowed-cn")
             };
-            daemon.wait_for_line(&error, is);
+            run(daemon.wait_for_line(&error, is));
         }
-        dir = daemon.stop();
+        run(daemon.stop());
     }
 }
 
@@ -349,7 +347,7 @@ const BY_NAME: [(&str, [Option<&str>; 3]); 4] = [
 // rule: AU-31
 #[test]
 fn the_common_name_of_a_certificate_is_a_user() {
-    let secured = Secured::start_showing(ClientOptions::default(), trusting, &["--bcrypt-cost=4"]);
+    let secured = run(Secured::start_showing(ClientOptions::default(), trusting, &["--bcrypt-cost=4"]));
     run(async {
         let address = secured.address();
         let channel = secured.client(Some(&secured.issue("root", 2))).channel(address).await.expect("let in");
@@ -406,7 +404,7 @@ fn authorities_alone_make_no_user_of_a_certificate() {
     let authorities = |authority: &Authority, files: &crate::certs::Files| {
         vec![format!("--trusted-ca-file={}", files.put("ca.pem", authority.pem()))]
     };
-    let secured = Secured::start_showing(ClientOptions::default(), authorities, &["--bcrypt-cost=4"]);
+    let secured = run(Secured::start_showing(ClientOptions::default(), authorities, &["--bcrypt-cost=4"]));
     run(async {
         let channel =
             secured.client(Some(&secured.issue("root", 2))).channel(secured.address()).await.expect("let in");
@@ -442,9 +440,10 @@ fn a_revoked_certificate_is_refused_on_every_listener_from_the_change_of_the_lis
             format!("--peer-crl-file={list}"),
         ]
     };
-    let secured = Secured::start_showing(ClientOptions::default(), revoking, &[]);
-    let (grpc, http) = (secured.daemon.clients[0].clone(), secured.daemon.clients[1].clone());
-    let peer = secured.daemon.peers[0].clone();
+    let secured = run(Secured::start_showing(ClientOptions::default(), revoking, &[]));
+    let (grpc, http) =
+        (secured.daemon.address().to_owned(), secured.daemon.addresses(Listener::Client)[1].to_owned());
+    let peer = secured.daemon.addresses(Listener::Peer)[0].to_owned();
     let (good, bad) = (secured.issue("good", 0x1234), secured.issue("bad", 0xABCD));
     let (good, bad) = (secured.client(Some(&good)), secured.client(Some(&bad)));
     run(async {
@@ -466,12 +465,12 @@ fn a_revoked_certificate_is_refused_on_every_listener_from_the_change_of_the_lis
         assert!(enters(&good, &grpc).await);
     });
     let mut daemon = secured.daemon;
-    daemon.wait_for("cannot load changed TLS files");
+    run(daemon.wait_for("cannot load changed TLS files"));
     let revoked = "transport: certificate serial abcd revoked";
     for endpoint in ["client", "peer"] {
         let message = format!("rejected connection on {endpoint} endpoint");
         let said = |line: &serde_json::Value| line["msg"] == message && line["error"] == revoked;
-        assert!(daemon.log.iter().any(said), "{endpoint}: {:#?}", daemon.log);
+        assert!(daemon.lines().iter().any(said), "{endpoint}: {:#?}", daemon.lines());
     }
 }
 
@@ -479,7 +478,7 @@ fn a_revoked_certificate_is_refused_on_every_listener_from_the_change_of_the_lis
 #[test]
 fn changed_files_are_shown_to_new_connections_and_do_not_touch_old_ones() {
     let secured =
-        Secured::start_showing(ClientOptions { serial: 1, ..ClientOptions::default() }, trusting, &[]);
+        run(Secured::start_showing(ClientOptions { serial: 1, ..ClientOptions::default() }, trusting, &[]));
     let shown = async |client: &Client| -> Vec<u8> {
         let stream = client.connect(secured.address(), &["h2"]).await.expect("it shakes hands");
         stream.get_ref().1.peer_certificates().expect("it shows one")[0].to_vec()
@@ -511,13 +510,13 @@ fn changed_files_are_shown_to_new_connections_and_do_not_touch_old_ones() {
         put(stands, "k").await.expect("a connection that stands is not touched");
     });
     let mut daemon = secured.daemon;
-    daemon.wait_for("loaded changed TLS files");
+    run(daemon.wait_for("loaded changed TLS files"));
     assert!(daemon.has_logged("cannot load changed TLS files; those loaded before stay in force"));
 }
 
 #[test]
 fn no_handshake_is_resumed() {
-    let secured = Secured::start_showing(ClientOptions::default(), trusting, &[]);
+    let secured = run(Secured::start_showing(ClientOptions::default(), trusting, &[]));
     run(async {
         for version in [ProtocolVersion::TLSv1_2, ProtocolVersion::TLSv1_3] {
             let user = secured.issue("user", 5);
@@ -536,7 +535,7 @@ fn no_handshake_is_resumed() {
 // rule: TL-8
 #[test]
 fn a_certificate_of_its_own_is_made_once_for_its_owner_alone() {
-    let daemon = Daemon::start(&[HTTPS, "--auto-tls"]);
+    let mut daemon = run(start_daemon(&[HTTPS, "--auto-tls"]));
     let fixtures = daemon.data_dir().join("fixtures/client");
     let mode = |path: &std::path::Path| fs::metadata(path).expect("it is there").permissions().mode() & 0o777;
     assert_eq!(
@@ -545,10 +544,11 @@ fn a_certificate_of_its_own_is_made_once_for_its_owner_alone() {
     );
     let made = fs::read_to_string(fixtures.join("cert.pem")).expect("it is there");
     assert!(!daemon.data_dir().join("fixtures/peer").exists());
-    let daemon = Daemon::start_in(daemon.stop(), &[HTTPS, "--auto-tls"]);
+    run(daemon.stop());
+    run(daemon.restart());
     assert_eq!(fs::read_to_string(fixtures.join("cert.pem")).ok(), Some(made.clone()));
     run(async {
-        let stream = tokio::net::TcpStream::connect(&daemon.clients[0]).await.expect("it listens");
+        let stream = tokio::net::TcpStream::connect(daemon.address()).await.expect("it listens");
         let shown = crate::certs::peer_certificate(stream).await;
         use rustls::pki_types::{CertificateDer, pem::PemObject as _};
         assert_eq!(shown, CertificateDer::from_pem_slice(made.as_bytes()).expect("PEM"));
@@ -558,7 +558,7 @@ fn a_certificate_of_its_own_is_made_once_for_its_owner_alone() {
 // rule: TL-8
 #[test]
 fn files_win_over_a_certificate_to_be_made() {
-    let secured = Secured::start(&["--auto-tls"]);
+    let secured = run(Secured::start(&["--auto-tls"]));
     assert!(secured.daemon.has_logged("ignoring client auto TLS since certs given"));
     assert!(!secured.daemon.data_dir().join("fixtures").exists());
 }
@@ -567,10 +567,10 @@ fn files_win_over_a_certificate_to_be_made() {
 #[test]
 fn versions_and_suites_are_those_of_the_flags() {
     const SUITE: CipherSuite = CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384;
-    let secured = Secured::start(&[
+    let secured = run(Secured::start(&[
         "--tls-max-version=TLS1.2",
         "--cipher-suites=TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,TLS_RSA_WITH_AES_128_CBC_SHA",
-    ]);
+    ]));
     assert!(secured.daemon.has_logged("cipher suite is not offered"));
     run(async {
         let stream = secured.client(None).connect(secured.address(), &["h2"]).await.expect("it shakes hands");
@@ -586,8 +586,8 @@ fn versions_and_suites_are_those_of_the_flags() {
         }
     });
     let mut daemon = secured.daemon;
-    daemon.wait_for("rejected connection on client endpoint");
-    let secured = Secured::start(&["--tls-min-version=TLS1.3"]);
+    run(daemon.wait_for("rejected connection on client endpoint"));
+    let secured = run(Secured::start(&["--tls-min-version=TLS1.3"]));
     run(async {
         let old = Client::of_version(&secured.authority, None, Some(ProtocolVersion::TLSv1_2), None);
         assert!(old.connect(secured.address(), &["h2"]).await.is_err());
@@ -598,12 +598,12 @@ fn versions_and_suites_are_those_of_the_flags() {
 // rule: TL-5
 #[test]
 fn metrics_are_told_to_certificates_that_name_where_they_come_from() {
-    let secured = Secured::start_showing(
+    let secured = run(Secured::start_showing(
         ClientOptions::default(),
         trusting,
         &["--listen-metrics-urls=https://127.0.0.1:0"],
-    );
-    let metrics = secured.daemon.metrics[0].clone();
+    ));
+    let metrics = secured.daemon.addresses(Listener::Metrics)[0].to_owned();
     run(async {
         for (hosts, expected) in [
             (&["127.0.0.1"][..], true),
@@ -620,15 +620,18 @@ fn metrics_are_told_to_certificates_that_name_where_they_come_from() {
         }
     });
     let mut daemon = secured.daemon;
-    daemon.wait_for("rejected connection on client endpoint");
-    let line = daemon.log.iter().find(|line| line["msg"] == "rejected connection on client endpoint");
+    run(daemon.wait_for("rejected connection on client endpoint"));
+    let line = daemon.lines().iter().find(|line| line["msg"] == "rejected connection on client endpoint");
     assert_eq!(line.expect("it was said")["ip-addresses"], serde_json::json!(["10.1.2.3"]));
 }
 
 #[test]
 fn the_days_that_a_certificate_is_valid_are_told_and_warned_about() {
-    let secured =
-        Secured::start_showing(ClientOptions { days: 6, ..ClientOptions::default() }, |_, _| Vec::new(), &[]);
+    let secured = run(Secured::start_showing(
+        ClientOptions { days: 6, ..ClientOptions::default() },
+        |_, _| Vec::new(),
+        &[],
+    ));
     run(async {
         let client = secured.client(None);
         let page = until(async || {
@@ -642,11 +645,12 @@ fn the_days_that_a_certificate_is_valid_are_told_and_warned_about() {
         assert!(!page.contains("listeners=\"peer\""), "{page}");
     });
     let mut daemon = secured.daemon;
-    daemon.wait_for("a certificate ends soon");
-    let line = daemon.log.iter().find(|line| line["msg"] == "a certificate ends soon").expect("it was said");
+    run(daemon.wait_for("a certificate ends soon"));
+    let line =
+        daemon.lines().iter().find(|line| line["msg"] == "a certificate ends soon").expect("it was said");
     assert!(line["days"] == 5 || line["days"] == 6, "{line}");
     assert_eq!(line["listeners"], "client");
-    let long = Secured::start(&[]);
+    let long = run(Secured::start(&[]));
     assert!(!long.daemon.has_logged("a certificate ends soon"), "a hundred days are left");
 }
 
@@ -697,8 +701,8 @@ fn files_that_cannot_be_used_stop_the_start_with_their_name() {
 fn connections_that_never_shake_hands_end_in_ten_seconds_and_hold_up_nobody() {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     const SILENT: usize = 500;
-    let secured = Secured::start(&["--listen-client-http-urls=http://127.0.0.1:0"]);
-    let plain = secured.daemon.clients[1].clone();
+    let secured = run(Secured::start(&["--listen-client-http-urls=http://127.0.0.1:0"]));
+    let plain = secured.daemon.addresses(Listener::Client)[1].to_owned();
     run(async {
         let begin = Instant::now();
         let mut silent = Vec::new();
@@ -741,11 +745,11 @@ async fn https(
 // rule: AU-32
 #[test]
 fn no_certificate_is_a_user_of_the_gateway_not_even_the_servers_own() {
-    let secured = Secured::start_showing(
+    let secured = run(Secured::start_showing(
         ClientOptions { name: "root", ..ClientOptions::default() },
         trusting,
         &["--bcrypt-cost=4", "--rest-prefix=/kv"],
-    );
+    ));
     let (root, nameless) = (secured.issue("root", 7), secured.issue("", 8));
     run(async {
         let login = r#"{"name":"root","user":"root","role":"root","password":"p"}"#;
@@ -783,7 +787,7 @@ fn no_certificate_is_a_user_of_the_gateway_not_even_the_servers_own() {
 #[test]
 fn with_enable_auth_a_named_certificate_is_let_in_and_lends_no_permission() {
     let flags = ["--enable-auth", "--bcrypt-cost=4", "--cors=*"];
-    let secured = Secured::start_showing(ClientOptions::default(), trusting, &flags);
+    let secured = run(Secured::start_showing(ClientOptions::default(), trusting, &flags));
     let root = secured.issue("root", 7);
     let send = async |request, headers: Headers<'_>, body| {
         https(&secured, &root, request, headers, body).await.expect("let in")
@@ -824,7 +828,7 @@ fn a_revoked_certificate_opens_no_websocket_and_no_json_call() {
         ]
         .concat()
     };
-    let secured = Secured::start_showing(ClientOptions::default(), revoking, &[]);
+    let secured = run(Secured::start_showing(ClientOptions::default(), revoking, &[]));
     let (good, bad) = (secured.issue("good", 7), secured.issue("bad", 8));
     let statuses = async |shows| {
         [

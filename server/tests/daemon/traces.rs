@@ -4,7 +4,7 @@
 //! Owns      a collector that refuses its first batch, and counts the spans of puts in the others.
 //! Never     decodes a span: `tests/tests/http.rs` does, with OpenTelemetry's own package.
 
-use crate::support::{Daemon, quiet_end, run, until};
+use crate::support::{quiet_end, run, start_daemon, until};
 use bytes::Bytes;
 use cairn_tests::request::put;
 use http_body_util::{BodyExt as _, Full, combinators::UnsyncBoxBody};
@@ -66,19 +66,20 @@ fn no_span_is_lost_by_a_refused_batch_or_by_the_stop() {
         let address = format!("--distributed-tracing-address={}", listener.local_addr().expect("bound"));
         let collector = Arc::new(Collector::default());
         tokio::spawn(collector.clone().serve(listener));
-        let daemon = Daemon::start(&[
+        let mut daemon = start_daemon(&[
             "--enable-distributed-tracing",
             "--distributed-tracing-sampling-rate=1000000",
             &address,
-        ]);
-        let mut kv = daemon.kv().await;
+        ])
+        .await;
+        let mut kv = daemon.client().await.kv;
         kv.put(put("k", "v")).await.expect("put");
         until(|| async { (collector.puts.load(SeqCst) == 1).then_some(()) }).await;
         // These spans wait in the queue, because the member pauses after a batch.
         for _ in 0..3 {
             kv.put(put("k", "v")).await.expect("put");
         }
-        tokio::task::spawn_blocking(move || quiet_end(daemon)).await.expect("it stops");
+        quiet_end(&mut daemon).await;
         assert_eq!(collector.puts.load(SeqCst), 4);
     });
 }

@@ -24,7 +24,6 @@ use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
     sync::{Notify, watch},
-    task::block_in_place,
 };
 
 const MIB: u64 = 1 << 20;
@@ -108,7 +107,7 @@ async fn write(members: &Members, prefix: &str, mebibytes: u64) {
 /// Starts a leader with a store of this size, and a learner behind a link. Returns once the link stands still.
 async fn begin_transfer(mebibytes: u64, bytes_max: u64, pause: Option<Duration>) -> (Members, Arc<Link>) {
     // These tests are about the compression on the way, so the store must leave something to compress.
-    let mut members = Members::start(1, &["--snapshot-catchup-entries=10", "--compress-values=false"]);
+    let mut members = Members::start(1, &["--snapshot-catchup-entries=10", "--compress-values=false"]).await;
     write(&members, "old", mebibytes).await;
     let (urls, port) = (MemberUrls::new("learner"), free_port());
     let bytes_max = watch::Sender::new(bytes_max);
@@ -120,14 +119,14 @@ async fn begin_transfer(mebibytes: u64, bytes_max: u64, pause: Option<Duration>)
     let listeners = [("peer", port), ("metrics", 0)];
     members
         .join(urls, &listeners.map(|(role, port)| format!("--listen-{role}-urls=http://127.0.0.1:{port}")));
-    members.put_back(LEARNER, members.spawn(LEARNER, tempfile::tempdir().expect("a directory")));
+    members.member(LEARNER).begin();
     until(|| async { (link.carried_bytes() >= *link.bytes_max.borrow()).then_some(()) }).await;
     (members, link)
 }
 
 /// Waits until the learner has the leader's data. Returns how many snapshots the leader has begun.
 async fn await_learner(members: &mut Members) -> usize {
-    block_in_place(|| members.member(LEADER).wait_for("a member has caught up after a snapshot"));
+    members.member(LEADER).wait_for("a member has caught up after a snapshot").await;
     let pairs_of = async |i| {
         let all = pb::RangeRequest { range_end: "z".into(), ..get("a", true) };
         let mut kv = members.urls(i).kv().await;
@@ -137,7 +136,7 @@ async fn await_learner(members: &mut Members) -> usize {
     until(|| async { pairs_of(LEARNER).await.filter(|pairs| *pairs == expected) }).await;
     let leader = members.member(LEADER);
     leader.read_all();
-    leader.log.iter().filter(|line| line["msg"] == "sending database snapshot").count()
+    leader.lines().iter().filter(|line| line["msg"] == "sending database snapshot").count()
 }
 
 fn bytes_of(path: &Path) -> u64 {
@@ -185,10 +184,10 @@ fn the_log_waits_for_the_receiver_of_a_snapshot_until_it_has_caught_up() {
 fn a_receiver_that_is_killed_halfway_gets_the_store_after_its_restart() {
     run(async {
         let (mut members, link) = begin_transfer(12, 6 * MIB, None).await;
-        let dir = block_in_place(|| members.kill(LEARNER));
+        members.kill(LEARNER);
         link.cut.notify_waiters();
         link.open();
-        members.put_back(LEARNER, members.spawn(LEARNER, dir));
+        members.member(LEARNER).begin();
         await_learner(&mut members).await;
     });
 }
@@ -198,8 +197,9 @@ fn a_new_member_is_alive_and_not_ready_while_it_receives_the_store() {
     run(async {
         let (mut members, _link) = begin_transfer(6, 2 * MIB, None).await;
         let learner = members.member(LEARNER);
-        block_in_place(|| learner.wait_for("receiving database snapshot"));
-        let serving = learner.log.iter().find(|line| line["msg"] == "serving metrics").expect("a listener");
+        learner.wait_for("receiving database snapshot").await;
+        let serving =
+            learner.lines().iter().find(|line| line["msg"] == "serving metrics").expect("a listener");
         let address = serving["address"].as_str().expect("an address");
         assert_eq!(http::get(address, "/livez").await.status, 200);
         assert_eq!(http::get(address, "/readyz").await.status, 503);

@@ -8,11 +8,13 @@ use crate::{
     frames::{DATA, END_HEADERS, END_STREAM, HEADERS, RawClient, call, field, frame},
     gateway::KEY,
     http::{get, request},
-    support::{Daemon, WAIT_MAX, run, until},
+    proxies,
+    support::{WAIT_MAX, run, start_daemon, until},
     web::{metric_becomes, send},
 };
 use cairn_http2::{hpack::HpackDecoder, limits::HEAD_BYTES_MAX};
 use cairn_proto::{errors, etcdserverpb as pb, v3lockpb::LockRequest};
+use cairn_tests::server::{Listener, Server};
 use std::collections::BTreeMap;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -23,20 +25,16 @@ const PUT: &str = "/etcdserverpb.KV/Put";
 const REST: &str = "--rest-prefix=/kv";
 const METRICS: &str = "--listen-metrics-urls=http://127.0.0.1:0";
 
-fn proxy_of(member: &Daemon) -> Daemon {
-    let endpoints = format!("--endpoints={}", member.clients[0]);
-    let mut proxy = Daemon::spawn_command(&["grpc-proxy", "start", "--listen-addr=127.0.0.1:0", &endpoints]);
-    proxy.wait_for("started gRPC proxy");
-    proxy.clients.extend(proxy.log.last().and_then(|line| line["address"].as_str()).map(str::to_owned));
-    proxy
+async fn proxy_of(member: &Server) -> Server {
+    proxies::start("grpc-proxy", &[&format!("--endpoints={}", member.address())]).await
 }
 
 /// Makes a call with this header block and these messages. Returns the raw fields that end its answer.
-async fn trailers(server: &Daemon, block: &[u8], messages: &[&[u8]]) -> BTreeMap<String, String> {
+async fn trailers(server: &Server, block: &[u8], messages: &[&[u8]]) -> BTreeMap<String, String> {
     let framed = |message: &&[u8]| [&[0, 0, 0, 0, message.len() as u8], *message].concat();
     let body: Vec<u8> = messages.iter().flat_map(framed).collect();
     let frames = [frame(HEADERS, END_HEADERS, 1, block), frame(DATA, END_STREAM, 1, &body)].concat();
-    let stream = TcpStream::connect(&server.clients[0]).await.expect("it listens");
+    let stream = TcpStream::connect(server.address()).await.expect("it listens");
     let (mut client, mut decoder) = (RawClient::open(stream, &frames).await, HpackDecoder::default());
     loop {
         let (flags, block) = client.next_of(HEADERS).await.expect("an answer");
@@ -50,11 +48,11 @@ async fn trailers(server: &Daemon, block: &[u8], messages: &[&[u8]]) -> BTreeMap
 
 #[test]
 fn grpc_message_escapes_only_what_grpc_go_escapes() {
-    let member = Daemon::start(&[]);
+    let member = run(start_daemon(&[]));
     run(async {
         for (server, stream) in [
             (&member, "/etcdserverpb.Lease/LeaseKeepAlive"),
-            (&proxy_of(&member), "/etcdserverpb.Watch/Watch"),
+            (&proxy_of(&member).await, "/etcdserverpb.Watch/Watch"),
         ] {
             assert_eq!(trailers(server, &call(PUT), &[b""]).await["grpc-message"], errors::EMPTY_KEY.text);
             // The second message fails after the answer has begun.
@@ -71,7 +69,7 @@ fn grpc_message_escapes_only_what_grpc_go_escapes() {
 
 #[test]
 fn a_call_with_headers_that_grpc_go_forgives_is_served() {
-    let member = Daemon::start(&[]);
+    let member = run(start_daemon(&[]));
     let odd = [
         ("content-type", "text/plain"),
         ("content-type", "application/grpc+unknown"),
@@ -85,7 +83,7 @@ fn a_call_with_headers_that_grpc_go_forgives_is_served() {
     let fields = [(":method", "POST"), (":path", PUT), (":authority", "x")].into_iter().chain(odd);
     let block: Vec<u8> = fields.flat_map(|(name, value)| field(name, value)).collect();
     run(async {
-        for server in [&member, &proxy_of(&member)] {
+        for server in [&member, &proxy_of(&member).await] {
             assert_eq!(trailers(server, &block, &[b"\x0a\x01k"]).await["grpc-status"], "0");
         }
     });
@@ -109,16 +107,16 @@ async fn half_close(mut stream: TcpStream) -> String {
 
 #[test]
 fn a_client_that_stops_sending_gets_its_answer_on_every_port() {
-    let member = Daemon::start(&[METRICS]);
-    let (proxy, client) = (proxy_of(&member), &member.clients[0]);
+    let member = run(start_daemon(&[METRICS]));
+    let (proxy, client) = (run(proxy_of(&member)), member.address());
     run(async {
         for (address, path) in [
             (client, "/health"),
             (client, "/version"),
-            (&member.metrics[0], "/metrics"),
-            (&member.metrics[0], "/readyz"),
-            (&member.peers[0], "/members"),
-            (&proxy.clients[0], "/health"),
+            (member.addresses(Listener::Metrics)[0], "/metrics"),
+            (member.addresses(Listener::Metrics)[0], "/readyz"),
+            (member.addresses(Listener::Peer)[0], "/members"),
+            (proxy.address(), "/health"),
         ] {
             for (version, count) in [("1.0", 1), ("1.1", 1), ("1.1", 50)] {
                 let mut stream = TcpStream::connect(address).await.expect("it listens");
@@ -142,15 +140,17 @@ fn a_client_that_stops_sending_gets_its_answer_on_every_port() {
 
 #[test]
 fn a_call_without_a_time_limit_ends_when_its_client_stops_sending() {
-    let daemon = Daemon::start(&[REST]);
-    let address = &daemon.clients[0];
+    let daemon = run(start_daemon(&[REST]));
+    let address = daemon.address();
     run(async {
-        let grant = async |id| daemon.lease().await.lease_grant(pb::LeaseGrantRequest { ttl: 600, id }).await;
+        let grant =
+            async |id| daemon.client().await.lease.lease_grant(pb::LeaseGrantRequest { ttl: 600, id }).await;
         grant(1).await.and(grant(2).await).expect("granted");
-        daemon.lock().await.lock(LockRequest { name: "k".into(), lease: 1 }).await.expect("locked");
+        daemon.client().await.lock.lock(LockRequest { name: "k".into(), lease: 1 }).await.expect("locked");
         let keys_become = async |count: i64| {
             let range = pb::RangeRequest { key: "k/".into(), range_end: "k0".into(), ..Default::default() };
-            let found = async || daemon.kv().await.range(range.clone()).await.expect("read").into_inner();
+            let found =
+                async || daemon.client().await.kv.range(range.clone()).await.expect("read").into_inner();
             until(|| async { (found().await.count == count).then_some(()) }).await;
         };
         for path in ["/v3/lock/lock", "/v3/election/campaign"] {
@@ -175,8 +175,9 @@ fn a_call_without_a_time_limit_ends_when_its_client_stops_sending() {
 
 #[test]
 fn paths_are_cleaned_and_decoded_as_by_gos_router() {
-    let daemon = Daemon::start(&[METRICS]);
-    let (client, metrics, peer) = (&daemon.clients[0], &daemon.metrics[0], &daemon.peers[0]);
+    let daemon = run(start_daemon(&[METRICS]));
+    let (client, metrics, peer) =
+        (daemon.address(), daemon.addresses(Listener::Metrics)[0], daemon.addresses(Listener::Peer)[0]);
     run(async {
         for (address, path, location) in [
             (client, "//health?exclude=a//b", "/health?exclude=a//b"),
@@ -212,7 +213,7 @@ fn paths_are_cleaned_and_decoded_as_by_gos_router() {
 
 #[test]
 fn the_key_of_a_plain_value_is_neither_cleaned_nor_decoded_twice() {
-    let daemon = Daemon::start(&[REST]);
+    let daemon = run(start_daemon(&[REST]));
     run(async {
         for (request, status) in
             [("PUT /kv//a/../%2541", 204), ("PUT //kv/a//b", 404), ("PUT /%6Bv/a", 404), ("PUT /kv/%41", 204)]
@@ -220,21 +221,21 @@ fn the_key_of_a_plain_value_is_neither_cleaned_nor_decoded_twice() {
             assert_eq!(send(&daemon, request, &[], "v").await.status, status, "{request}");
         }
         let all = pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
-        let pairs = daemon.kv().await.range(all).await.expect("read").into_inner().kvs;
+        let pairs = daemon.client().await.kv.range(all).await.expect("read").into_inner().kvs;
         assert_eq!(pairs.into_iter().map(|pair| pair.key).collect::<Vec<_>>(), ["/a/../%41", "A"]);
     });
 }
 
 #[test]
 fn the_head_of_an_http_1_request_has_the_bound_of_http_2() {
-    let member = Daemon::start(&[]);
+    let member = run(start_daemon(&[]));
     run(async {
-        for server in [&member, &proxy_of(&member)] {
+        for server in [&member, &proxy_of(&member).await] {
             let header = |bytes: usize| format!("x: {}\r\n", "v".repeat(bytes));
-            let within = request(&server.clients[0], "GET", "/health", &header(HEAD_BYTES_MAX - 200)).await;
+            let within = request(server.address(), "GET", "/health", &header(HEAD_BYTES_MAX - 200)).await;
             assert_eq!(within.status, 200);
             // The server has read every byte when it refuses this head, so no reset overtakes its answer.
-            let mut stream = TcpStream::connect(&server.clients[0]).await.expect("it listens");
+            let mut stream = TcpStream::connect(server.address()).await.expect("it listens");
             let head = format!("GET /health HTTP/1.1\r\n{}", header(HEAD_BYTES_MAX));
             stream.write_all(&head.as_bytes()[..HEAD_BYTES_MAX]).await.expect("sent");
             let mut status = [0; 12];

@@ -5,9 +5,10 @@
 
 use crate::{
     members::{MemberUrls, Members, run},
-    support::{Daemon, until},
+    support::until,
 };
 use cairn_proto::etcdserverpb::{self as pb, downgrade_request::DowngradeAction};
+use cairn_tests::server::Server;
 use std::collections::BTreeSet;
 use tonic::Code;
 
@@ -60,7 +61,7 @@ async fn downgrade(
 fn a_downgrade_is_enabled_lowers_the_cluster_on_all_members_and_is_given_up() {
     run(async {
         use DowngradeAction::{Cancel, Enable, Validate};
-        let mut members = Members::start(3, &[]);
+        let mut members = Members::start(3, &[]).await;
         wait_for_versions(&members, "3.7.0", "3.7.0", "").await;
         let leader = members.leader().await;
         let follower = members.urls((leader + 1) % 3);
@@ -93,10 +94,12 @@ fn a_downgrade_is_enabled_lowers_the_cluster_on_all_members_and_is_given_up() {
             let enabled = crate::membership::http_request(&peer, "GET", "/downgrade/enabled", "").await;
             assert_eq!(enabled, (200, "true".to_owned()));
             let member = members.member(i);
-            member.wait_for("The server is ready to downgrade");
-            member.wait_for_line("that it went down", |line| {
-                line["msg"] == "updated cluster version" && line["from"] == "3.7" && line["to"] == "3.6"
-            });
+            member.wait_for("The server is ready to downgrade").await;
+            member
+                .wait_for_line("that it went down", |line| {
+                    line["msg"] == "updated cluster version" && line["from"] == "3.7" && line["to"] == "3.6"
+                })
+                .await;
         }
         let running = refused(Code::FailedPrecondition, "cluster has a downgrade job in progress");
         assert_eq!(downgrade(&follower, Enable, "3.5").await, running);
@@ -104,8 +107,8 @@ fn a_downgrade_is_enabled_lowers_the_cluster_on_all_members_and_is_given_up() {
 
         // The downgrade is still active after a crash. A member that was down at its start can cancel it.
         let killed = (leader + 2) % 3;
-        let dir = members.kill(killed);
-        members.restart(killed, dir);
+        members.kill(killed);
+        members.restart(killed).await;
         wait_for_versions(&members, "3.6.0", "3.6.0", "3.6.0").await;
         assert_eq!(downgrade(&members.urls(killed), Cancel, "").await, Ok("3.6".to_owned()));
         wait_for_versions(&members, "3.7.0", "3.7.0", "").await;
@@ -122,36 +125,30 @@ fn a_cluster_is_of_the_least_version_until_all_members_have_told_theirs() {
         let named: Vec<String> = all_urls.iter().map(|urls| format!("{}={}", urls.name, urls.peer)).collect();
         let cluster = format!("--initial-cluster={}", named.join(","));
         let spawn = |urls: &MemberUrls| {
-            let flags = [
-                format!("--name={}", urls.name),
-                format!("--listen-peer-urls={}", urls.peer),
-                format!("--initial-advertise-peer-urls={}", urls.peer),
-                format!("--listen-client-urls={}", urls.client),
-                format!("--advertise-client-urls={}", urls.client),
-                cluster.clone(),
-            ];
-            let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-            Daemon::spawn(tempfile::tempdir().expect("a directory"), &flags)
+            let mut daemon = urls.idle_member();
+            daemon.begin_with(&[&cluster]);
+            daemon
         };
-        let first: Vec<Daemon> = all_urls[..2].iter().map(spawn).collect();
-        let mut first: Vec<Daemon> = first.into_iter().map(Daemon::ready).collect();
+        let mut first: Vec<Server> = all_urls[..2].iter().map(spawn).collect();
+        for daemon in &mut first {
+            daemon.begun().await;
+        }
         let cluster_of = async |urls: &MemberUrls| told(urls).await[1].clone();
         for urls in &all_urls[..2] {
             until(|| async { (cluster_of(urls).await == "3.0.0").then_some(()) }).await;
             // A store of such an old version does not know its version.
             assert_eq!(told(urls).await, ["3.7.1", "3.0.0", "", ""]);
         }
-        let _last = spawn(&all_urls[2]).ready();
+        let mut last = spawn(&all_urls[2]);
+        last.begun().await;
         for urls in &all_urls {
             until(|| async { (cluster_of(urls).await == "3.7.0").then_some(()) }).await;
         }
-        let lines: BTreeSet<String> = first
-            .iter_mut()
-            .flat_map(|daemon| {
-                daemon.wait_for("updated cluster version");
-                daemon.log.iter().map(|line| line["msg"].to_string())
-            })
-            .collect();
+        let mut lines = BTreeSet::new();
+        for daemon in &mut first {
+            daemon.wait_for("updated cluster version").await;
+            lines.extend(daemon.lines().iter().map(|line| line["msg"].to_string()));
+        }
         assert!(lines.contains("\"set initial cluster version\""), "{lines:?}");
     });
 }

@@ -5,8 +5,9 @@
 //! Holds     an answer is read only as far as the test asks.
 //! Never     judges an answer.
 
-use crate::support::{Daemon, WAIT_MAX};
+use crate::support::WAIT_MAX;
 use bytes::Bytes;
+use cairn_tests::server::Server;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use serde_json::Value;
@@ -32,12 +33,12 @@ pub(crate) struct Reply {
 
 /// Sends a request such as `"PUT /kv/a"`.
 pub(crate) async fn send(
-    daemon: &Daemon,
+    daemon: &Server,
     request: &str,
     headers: Headers<'_>,
     body: impl AsRef<[u8]>,
 ) -> Reply {
-    let stream = tokio::net::TcpStream::connect(&daemon.clients[0]).await.expect("it listens");
+    let stream = tokio::net::TcpStream::connect(daemon.address()).await.expect("it listens");
     send_over(stream, request, headers, body.as_ref()).await.expect("an answer")
 }
 
@@ -91,12 +92,12 @@ impl Reply {
 
 /// Opens a WebSocket, and sends one message. Also returns the head of the handshake's answer.
 pub(crate) fn socket(
-    daemon: &Daemon,
+    daemon: &Server,
     path: &str,
     headers: Headers<'_>,
     message: &str,
 ) -> (WebSocket<std::net::TcpStream>, String) {
-    let mut stream = std::net::TcpStream::connect(&daemon.clients[0]).expect("it listens");
+    let mut stream = std::net::TcpStream::connect(daemon.address()).expect("it listens");
     stream.set_read_timeout(Some(WAIT_MAX)).expect("set");
     let lines: Vec<_> =
         UPGRADE.iter().chain(headers).map(|(name, value)| format!("{name}: {value}\r\n")).collect();
@@ -117,7 +118,7 @@ pub(crate) fn heard(socket: &mut WebSocket<std::net::TcpStream>) -> Value {
 }
 
 /// Returns the sum of the samples that begin with this text.
-pub(crate) async fn metric(daemon: &Daemon, start: &str) -> f64 {
+pub(crate) async fn metric(daemon: &Server, start: &str) -> f64 {
     let path = if start.starts_with("etcd_grpc_proxy") { "GET /proxy/metrics" } else { "GET /metrics" };
     let page = send(daemon, path, &[], "").await.bytes().await.expect("a page");
     let lines = std::str::from_utf8(&page).expect("text").lines().filter(|line| line.starts_with(start));
@@ -126,6 +127,6 @@ pub(crate) async fn metric(daemon: &Daemon, start: &str) -> f64 {
 }
 
 /// Waits until that sum has this value.
-pub(crate) async fn metric_becomes(daemon: &Daemon, start: &str, value: u32) {
+pub(crate) async fn metric_becomes(daemon: &Server, start: &str, value: u32) {
     crate::support::until(|| async { (metric(daemon, start).await == f64::from(value)).then_some(()) }).await;
 }

@@ -5,12 +5,12 @@
 //! Holds     a method that writes gets other keys, so it cannot take the data away.
 //! Never     names a method.
 
-use crate::support::Daemon;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use cairn_proto::{
     etcdserverpb as pb,
     methods::{ExecutionPath, Method},
 };
+use cairn_tests::server::Server;
 use prost::{Message as _, encoding};
 use prost_types::{
     DescriptorProto, FileDescriptorSet,
@@ -27,9 +27,15 @@ static FILES: LazyLock<FileDescriptorSet> =
     LazyLock::new(|| FileDescriptorSet::decode(cairn_proto::DESCRIPTOR_SET).expect("descriptors"));
 
 /// Stores 8 MB of values below `g/`, and gives a lease 1 MB of keys.
-pub(crate) async fn store_data(member: &Daemon) {
-    member.lease().await.lease_grant(pb::LeaseGrantRequest { id: LEASE, ttl: 3600 }).await.expect("granted");
-    let mut kv = member.kv().await;
+pub(crate) async fn store_data(member: &Server) {
+    member
+        .client()
+        .await
+        .lease
+        .lease_grant(pb::LeaseGrantRequest { id: LEASE, ttl: 3600 })
+        .await
+        .expect("granted");
+    let mut kv = member.client().await.kv;
     for number in 0..8 {
         let (key, value) = (format!("g/{number}").into(), vec![b'v'; 1_000_000].into());
         kv.put(pb::PutRequest { key, value, ..Default::default() }).await.expect("put");

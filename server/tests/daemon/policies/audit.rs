@@ -10,17 +10,18 @@ use crate::{
     auth::{FLAGS, Users},
     limits,
     members::run,
-    support::{Daemon, until},
+    support::{start_daemon, until},
 };
 use cairn_core::limits::{ChangeRequest, Subject};
 use cairn_insight::SignRequest;
 use cairn_proto::{
     authpb::UserAddOptions,
-    etcdserverpb::{self as pb, auth_client::AuthClient, compare, request_op::Request as Op},
+    etcdserverpb::{self as pb, compare, request_op::Request as Op},
     policy::{Audit, Repeat, Rpc},
     v3lockpb::{LockRequest, UnlockRequest},
 };
 use cairn_tests::request::{get, op, put, txn};
+use cairn_tests::server::Server;
 use futures_util::future::join_all;
 use prost::Message as _;
 use serde_json::Value;
@@ -29,16 +30,16 @@ use std::fs;
 const LEVELS: [&str; 4] = ["none", "deletes", "writes", "all"];
 const SECRET: &str = "a made-up secret";
 
-pub(super) fn start(flags: &[&str]) -> Daemon {
-    Daemon::start(&[FLAGS, &["--audit-log=audit.log"], flags].concat())
+pub(super) async fn start(flags: &[&str]) -> Server {
+    start_daemon(&[FLAGS, &["--audit-log=audit.log"], flags].concat()).await
 }
 
 /// Returns the lines of all calls that have ended.
-pub(super) async fn lines(daemon: &Daemon, token: &str) -> Vec<Value> {
+pub(super) async fn lines(daemon: &Server, token: &str) -> Vec<Value> {
     let mark = pb::AuthRoleDeleteRequest { role: "the end".into() }.encode_to_vec();
     call_with(daemon, Rpc::RoleDelete, token, &mark, None).await;
     until(|| async {
-        let text = fs::read_to_string(daemon.path().join("audit.log")).expect("the audit log");
+        let text = fs::read_to_string(daemon.dir().join("audit.log")).expect("the audit log");
         let lines: Vec<Value> = text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
         let end = lines.iter().position(|line| line["target"] == "role the end")?;
         Some(lines[..end].to_vec())
@@ -62,7 +63,7 @@ fn shown(lines: &[Value], rpc: Rpc, fields: &[&str]) -> Vec<String> {
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn each_call_has_a_line_from_the_level_that_the_table_says() {
     let check_level = async |level: usize| {
-        let daemon = start(&[&format!("--audit-log-level={}", LEVELS[level])]);
+        let daemon = start(&[&format!("--audit-log-level={}", LEVELS[level])]).await;
         call_all(&daemon, "").await;
         let lines = lines(&daemon, "").await;
         for &rpc in Rpc::ALL {
@@ -88,10 +89,10 @@ fn each_call_has_a_line_from_the_level_that_the_table_says() {
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn every_call_that_gives_a_value_away_counts_as_a_read() {
     run(async {
-        let daemon = start(&["--audit-log-level=none", "--audit-log-prefix-levels=g=all,w=all"]);
+        let daemon = start(&["--audit-log-level=none", "--audit-log-prefix-levels=g=all,w=all"]).await;
         let store_secrets = async || {
             for key in ["g", "g/0", "w"] {
-                daemon.kv().await.put(put(key, SECRET)).await.expect("put");
+                daemon.client().await.kv.put(put(key, SECRET)).await.expect("put");
             }
         };
         store_secrets().await;
@@ -118,7 +119,7 @@ fn every_call_that_gives_a_value_away_counts_as_a_read() {
 #[test]
 fn a_comparison_with_a_value_is_a_read_if_its_transaction_runs() {
     run(async {
-        let daemon = start(&["--audit-log-level=all"]);
+        let daemon = start(&["--audit-log-level=all"]).await;
         let comparing = |key: &'static str, target: compare::CompareTarget| pb::TxnRequest {
             compare: vec![pb::Compare { key: key.into(), target: target.into(), ..Default::default() }],
             ..Default::default()
@@ -135,7 +136,7 @@ fn a_comparison_with_a_value_is_a_read_if_its_transaction_runs() {
             .success,
             ..comparing("outer", value)
         };
-        daemon.kv().await.txn(request).await.expect("it runs");
+        daemon.client().await.kv.txn(request).await.expect("it runs");
         let lines = lines(&daemon, "").await;
         assert_eq!(
             shown(&lines, Rpc::Txn, &["op", "key"]),
@@ -147,10 +148,10 @@ fn a_comparison_with_a_value_is_a_read_if_its_transaction_runs() {
 #[test]
 fn lines_name_what_was_signed_or_limited_and_every_failed_login() {
     run(async {
-        let daemon = start(&["--audit-log-level=none"]);
+        let daemon = start(&["--audit-log-level=none"]).await;
         let options = Some(UserAddOptions { no_password: true });
         let robot = pb::AuthUserAddRequest { name: "robot".into(), options, ..Default::default() };
-        let mut auth = AuthClient::new(daemon.channel().await);
+        let mut auth = daemon.client().await.auth;
         auth.user_add(robot).await.expect("added");
         let root = Users::of(&daemon, &[]).await.tokens["root"].clone();
         for name in ["root", "robot", "nobody"] {
@@ -181,7 +182,7 @@ fn lines_name_what_was_signed_or_limited_and_every_failed_login() {
 #[test]
 fn a_denial_has_its_line_although_locks_and_elections_hide_the_code() {
     run(async {
-        let daemon = start(&["--audit-log-level=deletes"]);
+        let daemon = start(&["--audit-log-level=deletes"]).await;
         let tokens = Users::of(&daemon, &[("norole", &[])]).await.tokens;
         let services = ["v3lockpb.Lock", "v3electionpb.Election"];
         let tried = Rpc::ALL.iter().filter(|rpc| services.contains(&rpc.method().service()));
@@ -199,17 +200,23 @@ fn a_denial_has_its_line_although_locks_and_elections_hide_the_code() {
 #[test]
 fn the_key_of_a_waiter_that_leaves_has_its_deletion() {
     run(async {
-        let daemon = start(&["--audit-log-level=deletes"]);
-        let mut locks = daemon.lock().await;
+        let daemon = start(&["--audit-log-level=deletes"]).await;
+        let mut locks = daemon.client().await.lock;
         let held = locks.lock(LockRequest { name: "l".into(), lease: 0 }).await.expect("free").into_inner();
-        daemon.lease().await.lease_grant(pb::LeaseGrantRequest { id: 7, ttl: 600 }).await.expect("granted");
+        daemon
+            .client()
+            .await
+            .lease
+            .lease_grant(pb::LeaseGrantRequest { id: 7, ttl: 600 })
+            .await
+            .expect("granted");
         let exists =
-            async || daemon.kv().await.range(get("l/7")).await.expect("read").into_inner().count == 1;
+            async || daemon.client().await.kv.range(get("l/7")).await.expect("read").into_inner().count == 1;
         tokio::select! {
             _ = locks.lock(LockRequest { name: "l".into(), lease: 7 }) => panic!("the lock is held"),
             () = until(|| async { exists().await.then_some(()) }) => {}
         }
-        let log = daemon.path().join("audit.log");
+        let log = daemon.dir().join("audit.log");
         until(|| async { fs::read_to_string(&log).ok()?.contains("l/7").then_some(()) }).await;
         assert!(!exists().await);
         locks.unlock(UnlockRequest { key: held.key }).await.expect("held");

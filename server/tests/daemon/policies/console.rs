@@ -8,7 +8,7 @@ use crate::{
     gateway::KEY,
     greedy::clients::connect,
     members::run,
-    support::{Daemon, until},
+    support::{idle_daemon, start_daemon, until},
     web::{metric, send, send_over},
 };
 use cairn_tests::process::anonymous_memory;
@@ -23,7 +23,7 @@ const READERS: usize = 150;
 #[test]
 fn a_cookie_is_no_token_and_is_worthless_after_its_logout() {
     run(async {
-        let daemon = Daemon::start(&[FLAGS[0], "--enable-console"]);
+        let daemon = start_daemon(&[FLAGS[0], "--enable-console"]).await;
         let users = Users::of(&daemon, &[]).await;
         let log_in = async |cookie: &str| {
             let form = format!("user=root&password={PASSWORD}");
@@ -55,9 +55,9 @@ fn a_cookie_is_no_token_and_is_worthless_after_its_logout() {
 #[test]
 fn further_masked_prefixes_leave_the_secrets_of_kubernetes_masked() {
     run(async {
-        let daemon = Daemon::start(&["--enable-console", "--console-masked-prefixes=/team-a/"]);
+        let daemon = start_daemon(&["--enable-console", "--console-masked-prefixes=/team-a/"]).await;
         for (key, is_shown) in [("/team-a/k", false), ("/registry/secrets/k", false), ("/team-b/k", true)] {
-            daemon.kv().await.put(put(key, "hunter2")).await.expect("put");
+            daemon.client().await.kv.put(put(key, "hunter2")).await.expect("put");
             let mut page = send(&daemon, &format!("GET /console/key?key={key}"), &[], "").await;
             assert_eq!(page.status, 200);
             assert_eq!(page.through("</html>").await.contains("hunter2"), is_shown, "{key}");
@@ -69,19 +69,19 @@ fn further_masked_prefixes_leave_the_secrets_of_kubernetes_masked() {
 fn pages_that_nobody_reads_stay_within_the_budget() {
     run(async {
         let budget = format!("{BUDGET_MIB}MiB");
-        let daemon = Daemon::start_with_env(&[
-            ("ETCD_MEMORY_BUDGET_BYTES", &budget),
-            ("ETCD_ENABLE_CONSOLE", "true"),
-            ("MIMALLOC_PURGE_DELAY", "0"),
-        ]);
+        let mut daemon = idle_daemon(&[]);
+        daemon.set_env("ETCD_MEMORY_BUDGET_BYTES", Some(&budget));
+        daemon.set_env("ETCD_ENABLE_CONSOLE", Some("true"));
+        daemon.set_env("MIMALLOC_PURGE_DELAY", Some("0"));
+        daemon.restart().await;
         // Each byte needs markup of its own, and no line of the two values is equal.
         for control in [1, 2] {
-            daemon.kv().await.put(put("k", [b'"', control].repeat(500_000))).await.expect("put");
+            daemon.client().await.kv.put(put("k", [b'"', control].repeat(500_000))).await.expect("put");
         }
         let idle_bytes = anonymous_memory(daemon.pid());
         let mut readers = Vec::new();
         for _ in 0..READERS {
-            let mut reader = connect(&daemon.clients[0], [127, 0, 0, 1], Some(4096)).await;
+            let mut reader = connect(daemon.address(), [127, 0, 0, 1], Some(4096)).await;
             reader
                 .write_all(b"GET /console/key?key=k HTTP/1.1\r\nhost: localhost\r\n\r\n")
                 .await
@@ -98,7 +98,7 @@ fn pages_that_nobody_reads_stay_within_the_budget() {
             (waits >= (READERS / 2) as f64).then_some(())
         })
         .await;
-        let other = connect(&daemon.clients[0], [127, 0, 0, 2], None).await;
+        let other = connect(daemon.address(), [127, 0, 0, 2], None).await;
         let page =
             send_over(other, "GET /console/key?key=k", &[], b"").await.expect("another address is served");
         assert!(page.bytes().await.expect("a whole page").len() > 2_000_000);

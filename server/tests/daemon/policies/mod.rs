@@ -18,7 +18,7 @@ use crate::{
     limits,
     members::{MemberUrls, Members, run},
     membership,
-    support::{Daemon, raw_response},
+    support::{raw_response, start_daemon},
 };
 use bytes::Bytes;
 use cairn_core::limits::Subject;
@@ -28,6 +28,7 @@ use cairn_proto::{
     policy::{Learner, Rate, Repeat, Rpc, Stop, Wait},
 };
 use cairn_tests::request::{framed, get, put, with_token};
+use cairn_tests::server::Server;
 use futures_util::future::join_all;
 use http_body_util::Full;
 use prost::Message as _;
@@ -48,24 +49,24 @@ fn may_be_endless(rpc: Rpc) -> bool {
     rpc.policy().wait == Wait::ForClients || is_health_watch && rpc.policy().rate == Rate::Free
 }
 
-async fn call_with(daemon: &Daemon, rpc: Rpc, token: &str, message: &[u8], timeout: Option<&str>) -> Outcome {
+async fn call_with(daemon: &Server, rpc: Rpc, token: &str, message: &[u8], timeout: Option<&str>) -> Outcome {
     let mut headers = Vec::new();
     if !token.is_empty() {
         headers.push(("token", token.as_bytes()));
     }
     headers.extend(timeout.map(|timeout| ("grpc-timeout", timeout.as_bytes())));
     let request = Full::new(Bytes::from(framed(message)));
-    let (code, text, body) = raw_response(&daemon.clients[0], rpc.method().path, &headers, request).await;
+    let (code, text, body) = raw_response(daemon.address(), rpc.method().path, &headers, request).await;
     Outcome { rpc, code, text, body }
 }
 
 /// Makes a call that reads below `g`, or writes `w`.
-async fn call(daemon: &Daemon, rpc: Rpc, token: &str) -> Outcome {
+async fn call(daemon: &Server, rpc: Rpc, token: &str) -> Outcome {
     let timeout = may_be_endless(rpc).then_some(ENDLESS_TIMEOUT);
     call_with(daemon, rpc, token, &request_for(rpc.method()).wire, timeout).await
 }
 
-async fn call_all(daemon: &Daemon, token: &str) -> Vec<Outcome> {
+async fn call_all(daemon: &Server, token: &str) -> Vec<Outcome> {
     join_all(Rpc::ALL.iter().map(|rpc| call(daemon, *rpc, token))).await
 }
 
@@ -73,18 +74,19 @@ async fn call_all(daemon: &Daemon, token: &str) -> Vec<Outcome> {
 #[test]
 fn a_learner_serves_what_the_table_says() {
     run(async {
-        let mut members = Members::start(1, &[]);
+        let mut members = Members::start(1, &[]).await;
         let urls = MemberUrls::new("learner");
         membership::add(&members.urls(0), &urls, true).await;
         let number = members.join(urls, &[]);
-        let learner = members.spawn(number, tempfile::tempdir().expect("a directory")).ready();
-        for Outcome { rpc, text, .. } in call_all(&learner, "").await {
+        let learner = members.spawn(number, &[]);
+        learner.begun().await;
+        for Outcome { rpc, text, .. } in call_all(learner, "").await {
             let is_refused = text == errors::NOT_SUPPORTED_FOR_LEARNER.text;
             assert_eq!(is_refused, rpc.policy().learner != Learner::Serves, "{rpc:?}: {text}");
         }
         let serializable = pb::RangeRequest { serializable: true, ..get("k") }.encode_to_vec();
         for rpc in Rpc::ALL.iter().filter(|rpc| rpc.policy().learner == Learner::Serializable) {
-            assert_eq!(call_with(&learner, *rpc, "", &serializable, None).await.code, 0, "{rpc:?}");
+            assert_eq!(call_with(learner, *rpc, "", &serializable, None).await.code, 0, "{rpc:?}");
         }
     });
 }
@@ -93,12 +95,12 @@ fn a_learner_serves_what_the_table_says() {
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn a_user_in_debt_is_refused_every_call_that_counts_against_its_rate() {
     run(async {
-        let daemon = Daemon::start(FLAGS);
+        let daemon = start_daemon(FLAGS).await;
         let root = Users::of(&daemon, &[]).await.tokens["root"].clone();
-        let mut kv = daemon.kv().await;
+        let mut kv = daemon.client().await.kv;
         kv.put(with_token(&root, put("large", vec![0; 1 << 20]))).await.expect("put");
         let rate = limits::limit(Subject::user("root"), 0, 100);
-        limits::call(daemon.channel().await, &root, &CHANGE_LIMIT, rate).await.expect("set");
+        limits::call(daemon.client().await.channel, &root, &CHANGE_LIMIT, rate).await.expect("set");
         kv.range(with_token(&root, get("large"))).await.expect("the first read passes");
         for Outcome { rpc, text, .. } in call_all(&daemon, &root).await {
             let is_refused = text.contains("100 bytes a second");
@@ -111,15 +113,16 @@ fn a_user_in_debt_is_refused_every_call_that_counts_against_its_rate() {
 #[ignore = "slow: `cargo xtask test` runs it"]
 fn a_call_that_a_client_may_repeat_changes_nothing() {
     run(async {
-        let daemon = Daemon::start(&[]);
+        let daemon = start_daemon(&[]).await;
         let state = async || {
-            let revision = daemon.kv().await.range(get("g")).await.expect("read").into_inner().header;
-            let leases = daemon.lease().await.lease_leases(pb::LeaseLeasesRequest {}).await.expect("listed");
+            let revision = daemon.client().await.kv.range(get("g")).await.expect("read").into_inner().header;
+            let leases =
+                daemon.client().await.lease.lease_leases(pb::LeaseLeasesRequest {}).await.expect("listed");
             let users = call(&daemon, Rpc::AuthStatus, "").await.body;
             (revision, leases.into_inner().leases, users)
         };
         for key in ["g", "g/0", "w"] {
-            daemon.kv().await.put(put(key, "v")).await.expect("put");
+            daemon.client().await.kv.put(put(key, "v")).await.expect("put");
         }
         let before = state().await;
         let repeatable = Rpc::ALL.iter().filter(|rpc| rpc.policy().repeat == Repeat::Always);

@@ -55,39 +55,40 @@ fn a_deleted_administrator_gets_nothing_new_from_a_member_that_was_cut_off() {
     run(async {
         let net = Net::default();
         let (urls, flags) = behind(&net, 0).await;
-        let mut members = Members::start_at(vec![urls], |_, _| flags.clone());
+        let mut members = Members::start_at(vec![urls], |_, _| flags.clone()).await;
         net.runs(0, members.member(0).pid());
         let (urls, flags) = behind(&net, 1).await;
         membership::add(&members.urls(0), &urls, true).await;
         members.join(urls, &flags);
-        let mut learner = members.spawn(1, tempfile::tempdir().expect("a directory"));
-        assert!(learner.read_line(), "it has a process once it logs");
+        let learner = members.spawn(1, &[]);
+        learner.spawned().await;
         net.runs(1, learner.pid());
-        let learner = learner.ready();
+        learner.begun().await;
 
         let mut auth = members.urls(0).auth().await;
         members.urls(0).kv().await.put(put("g/0", "v")).await.expect("put");
         let tokens = Users::of(members.member(0), &[("admin", &[])]).await.tokens;
         let grant = pb::AuthUserGrantRoleRequest { user: "admin".into(), role: "root".into() };
         auth.user_grant_role(with_token(&tokens["root"], grant)).await.expect("granted");
-        assert_eq!(call(&learner, Rpc::Range, &tokens["admin"]).await.code, 0, "the learner knows the admin");
+        let learner = &*members.member(1);
+        assert_eq!(call(learner, Rpc::Range, &tokens["admin"]).await.code, 0, "the learner knows the admin");
 
         net.set([(0, 1), (1, 0)], Way::Held);
         let delete = pb::AuthUserDeleteRequest { name: "admin".into() };
         auth.user_delete(with_token(&tokens["root"], delete)).await.expect("deleted");
-        assert_eq!(call(&learner, Rpc::Hash, &tokens["admin"]).await.code, 0, "the learner has old rights");
+        assert_eq!(call(learner, Rpc::Hash, &tokens["admin"]).await.code, 0, "the learner has old rights");
 
         // The calls pass every check of old rights. Then the link comes back, and they can go on.
         let needs_new_rights = |rpc: &&Rpc| {
             rpc.policy().freshness != Freshness::Local && rpc.policy().permission != Permission::None
         };
         let tried: Vec<Rpc> = Rpc::ALL.iter().filter(needs_new_rights).copied().collect();
-        let all_started = metric(&learner, STARTED).await + tried.len() as f64;
+        let all_started = metric(learner, STARTED).await + tried.len() as f64;
         let calls = tried.iter().map(async |rpc| {
-            call_with(&learner, *rpc, &tokens["admin"], &request_for(rpc.method()).wire, Some("30S")).await
+            call_with(learner, *rpc, &tokens["admin"], &request_for(rpc.method()).wire, Some("30S")).await
         });
         let heal = async {
-            until(|| async { (metric(&learner, STARTED).await >= all_started).then_some(()) }).await;
+            until(|| async { (metric(learner, STARTED).await >= all_started).then_some(()) }).await;
             net.heal();
         };
         let (outcomes, ()) = tokio::join!(join_all(calls), heal);

@@ -9,6 +9,7 @@ use cairn_proto::{
     methods::Permission,
     policy::{Port, Route},
 };
+use cairn_tests::server::Listener;
 
 const FLAGS: &[&str] = &["--enable-console", "--rest-prefix=/kv", "--listen-metrics-urls=http://127.0.0.1:0"];
 
@@ -27,14 +28,17 @@ fn request_to(route: Route) -> Option<(&'static str, &'static str, &'static str)
 #[test]
 fn each_route_is_served_at_its_ports_and_at_no_other() {
     run(async {
-        let daemon = audit::start(FLAGS);
-        daemon.kv().await.put(cairn_tests::request::put("k", "v")).await.expect("put");
-        let ports =
-            [(Port::Client, &daemon.clients), (Port::Metrics, &daemon.metrics), (Port::Peer, &daemon.peers)];
+        let daemon = audit::start(FLAGS).await;
+        daemon.client().await.kv.put(cairn_tests::request::put("k", "v")).await.expect("put");
+        let ports = [
+            (Port::Client, Listener::Client),
+            (Port::Metrics, Listener::Metrics),
+            (Port::Peer, Listener::Peer),
+        ];
         for &route in Route::ALL {
             let Some((method, path, _)) = request_to(route) else { continue };
-            for (port, addresses) in ports {
-                let status = http::request(&addresses[0], method, path, "").await.status;
+            for (port, listener) in ports {
+                let status = http::request(daemon.addresses(listener)[0], method, path, "").await.status;
                 assert_eq!(
                     status != 404,
                     route.policy().ports.contains(&port),
@@ -48,8 +52,8 @@ fn each_route_is_served_at_its_ports_and_at_no_other() {
 #[test]
 fn each_route_refuses_and_records_whom_the_table_says() {
     run(async {
-        let daemon = audit::start(&[FLAGS, &["--audit-log-level=none"]].concat());
-        daemon.kv().await.put(cairn_tests::request::put("k", "v")).await.expect("put");
+        let daemon = audit::start(&[FLAGS, &["--audit-log-level=none"]].concat()).await;
+        daemon.client().await.kv.put(cairn_tests::request::put("k", "v")).await.expect("put");
         let tokens = Users::of(&daemon, &[("norole", &[])]).await.tokens;
         let routes = Route::ALL.iter().filter(|route| route.policy().ports.contains(&Port::Client));
         for &route in routes.clone() {
