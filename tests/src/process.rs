@@ -1,10 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The processes of a test. The daemon's own tests and the process tests both start them through this module.
+//! The processes of a test.
 //!
 //! [`ChildGuard`] starts each process that runs beside a test. [`ProcessGroup`] adds the end of its children, and
-//! [`ServerProcess`] the log of a server. [`bounded_command`] limits the life of any of them.
+//! [`ServerProcess`] a log file. [`bounded_command`] limits the life of any of them. etcd and Cairn are started
+//! through [`Server`](crate::server::Server).
 //!
-//! Owns      the process of a server, the reading of its log, and the choice of ports.
+//! Owns      the process of a server, and the choice of ports.
 //! Holds     1. a server ends with its handle, and at the end of its life even if the test is killed;
 //!           2. the log is a file, so the server never waits for the test to read it.
 //! Never     kills a process that it did not start.
@@ -14,12 +15,10 @@ mod signals;
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{BufRead as _, BufReader};
 use std::net::TcpListener;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rand::Rng as _;
@@ -31,15 +30,10 @@ pub use child::{ChildGuard, ProcessGroup};
 /// How long a process may take to end after SIGKILL.
 const KILL_TIMEOUT: Timespec = Timespec { tv_sec: 20, tv_nsec: 0 };
 
-const LOG_POLL_INTERVAL: Duration = Duration::from_millis(1);
-
 #[derive(Debug)]
 pub struct ServerProcess {
     /// The program `timeout`, which leads the process group. The server is its child.
     keeper: ChildGuard,
-    log: BufReader<File>,
-    /// The part of the next line that the server has written so far.
-    line: Vec<u8>,
 }
 
 /// Returns a command that runs its arguments for at most `life_s` seconds, without input.
@@ -62,8 +56,7 @@ pub fn append_to(log: &Path) -> File {
 impl ServerProcess {
     /// Starts a [`bounded_command`], and appends its standard error to the file `log`.
     pub fn spawn(command: &mut Command, log: &Path) -> ServerProcess {
-        let keeper = ChildGuard::spawn(command.stderr(append_to(log)));
-        ServerProcess { keeper, log: BufReader::new(File::open(log).expect("a log file")), line: Vec::new() }
+        ServerProcess { keeper: ChildGuard::spawn(command.stderr(append_to(log))) }
     }
 
     /// Returns the process id of the server itself. `None` before `timeout` has started it, and after its end.
@@ -85,34 +78,6 @@ impl ServerProcess {
 
     pub fn wait(&mut self) -> ExitStatus {
         self.keeper.wait().expect("the keeper is our child")
-    }
-
-    /// Returns the next line of the log if the server has written all of it.
-    pub fn try_read_line(&mut self) -> Option<String> {
-        // The order matters: a server that has ended before the read adds nothing after it.
-        let has_ended = self.try_wait().is_some();
-        self.log.read_until(b'\n', &mut self.line).expect("the log is ours");
-        let newline = self.line.pop_if(|last| *last == b'\n');
-        let is_last_line = has_ended && !self.line.is_empty();
-        let is_whole = newline.is_some() || is_last_line;
-        is_whole.then(|| String::from_utf8(std::mem::take(&mut self.line)).expect("the log is text"))
-    }
-
-    /// Waits for the next line of the log. Returns `None` if the server has ended and no line is left.
-    ///
-    /// # Panics
-    /// If the server runs and stays silent for `timeout`.
-    pub fn read_line(&mut self, timeout: Duration) -> Option<String> {
-        let begin = Instant::now();
-        loop {
-            let has_ended = self.try_wait().is_some();
-            let line = self.try_read_line();
-            if line.is_some() || has_ended {
-                return line;
-            }
-            assert!(begin.elapsed() < timeout, "the server logged nothing for {timeout:?}");
-            std::thread::sleep(LOG_POLL_INTERVAL);
-        }
     }
 }
 
@@ -181,26 +146,13 @@ pub fn anonymous_memory(pid: Pid) -> u64 {
 mod tests {
     use super::*;
 
-    const TIMEOUT: Duration = Duration::from_secs(60);
-
-    fn shell(script: &str, log: &Path) -> ServerProcess {
-        ServerProcess::spawn(bounded_command(60).args(["sh", "-c", script]), log)
-    }
-
-    #[test]
-    fn a_line_that_is_written_in_parts_is_read_whole_and_the_last_needs_no_end() {
-        let log = tempfile::NamedTempFile::new().expect("a file");
-        let mut process = shell("exec >&2; printf a; sleep 0.05; printf 'b\\n\\nc'; exit 3", log.path());
-        let lines: Vec<String> = std::iter::from_fn(|| process.read_line(TIMEOUT)).collect();
-        assert_eq!(lines, ["ab", "", "c"]);
-        assert_eq!(process.wait().code(), Some(3));
-    }
-
     #[test]
     fn a_server_ends_with_its_handle() {
         let log = tempfile::NamedTempFile::new().expect("a file");
-        let mut process = shell("echo ready >&2; exec sleep 60", log.path());
-        assert_eq!(process.read_line(TIMEOUT).as_deref(), Some("ready"));
+        let (mut output, writer) = std::io::pipe().expect("a pipe");
+        let script = ["sh", "-c", "echo; exec sleep 60"];
+        let process = ServerProcess::spawn(bounded_command(60).args(script).stdout(writer), log.path());
+        std::io::Read::read_exact(&mut output, &mut [0]).expect("it has started");
         let server = pidfd_open(process.pid().expect("it runs"), PidfdFlags::empty()).expect("it runs");
         drop(process);
         assert_eq!(poll(&mut [PollFd::new(&server, PollFlags::IN)], Some(&Timespec::default())), Ok(1));
