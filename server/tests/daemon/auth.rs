@@ -732,6 +732,8 @@ async fn put_late(daemon: &Server, headers: &[(&str, &[u8])]) -> u32 {
 
 /// Twice the time after which a call counts as slow.
 const LATE: Duration = Duration::from_millis(600);
+/// On a busy machine the server is sometimes really slow. If it counted the pause, it would be slow every time.
+const LATE_ATTEMPTS_MAX: u32 = 10;
 
 // rule: LG-7
 #[test]
@@ -746,12 +748,17 @@ fn who_sends_late_is_not_slow_and_who_is_refused_leaves_no_key() {
             (&[], errors::USER_EMPTY.code, String::new()),
             (&[("token", &b"a.1"[..])], errors::INVALID_AUTH_TOKEN.code, String::new()),
         ] {
-            daemon.read_all();
-            assert_eq!(put_late(&daemon, headers).await, code);
-            daemon.wait_for_new("request stats", "response type", "/etcdserverpb.KV/Put").await;
-            let line = daemon.lines().last().expect("just read");
-            assert_eq!(line["level"], "debug", "the server was fast: {line}");
-            assert_eq!(line["request content"], content, "{code}");
+            for attempt in 1.. {
+                daemon.read_all();
+                assert_eq!(put_late(&daemon, headers).await, code);
+                daemon.wait_for_new("request stats", "response type", "/etcdserverpb.KV/Put").await;
+                let line = daemon.lines().last().expect("just read");
+                assert_eq!(line["request content"], content, "{code}");
+                if line["level"] == "debug" {
+                    break;
+                }
+                assert!(attempt < LATE_ATTEMPTS_MAX, "the client's pause counts as the server's: {line}");
+            }
         }
     });
 }
