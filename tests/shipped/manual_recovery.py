@@ -82,7 +82,7 @@ with section("recovery.md#two-clusters-meet") as steps:
     for lost in m2, m3:
         lost.host.cut_power()
     m1.run("sudo systemctl stop cairn")
-    m1.run("sudo cairn init --from /var/lib/cairn --accept-loss missing-voters,old-store,older-users")
+    m1.run("sudo cairn init --from /var/lib/cairn --accept-loss missing-voters,old-store,older-users,newer-users")
     # Without the statement the old members go on, as after a restore on a machine that was no member.
     m1.run("sudo rm /var/lib/cairn-pki/replaces.json")
     for lost in m2, m3:

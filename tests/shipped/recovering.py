@@ -270,6 +270,7 @@ def a_restore_on_another_machine_finds_the_members_of_its_source() -> None:
     restored = Machine()
     sh(f"mkdir -p {restored.dir}/pki; cp {source.dir}/pki/ca.pem {source.dir}/pki/ca.key {restored.dir}/pki")
     says(restored.init_line("--from source.db"), "add --copy", 1)
+    assert not (restored.dir / "data").exists(), "the refusal comes before any store is built"
     restored.init("--from source.db --accept-loss running-source")
     until("the finding", lambda: "other-cluster" in restored.findings())
     assert "other-cluster" not in source.findings()
@@ -390,6 +391,7 @@ def one_refusal_lists_the_changes_of_users_in_the_backup_and_in_the_old_store() 
     member.at("user add fired:secret")
     until("a base", lambda: is_saved(1, "staff"))
     point = put(member, "k point")
+    until("the point", lambda: is_saved(point, "staff"))
     put(member, "k later")
     member.at("role add saved")
     last = put(member, "k last")
@@ -400,17 +402,22 @@ def one_refusal_lists_the_changes_of_users_in_the_backup_and_in_the_old_store() 
     member.at("user delete fired")
     member.kill()
     refusal = sh(member.init_line(f"--from staff --to {point}"), 1)
-    assert "role saved was added" in refusal and "user fired was deleted" in refusal, refusal
+    assert refusal.count("role saved was added") == refusal.count("user fired was deleted") == 1, refusal
+    assert not list(member.dir.glob("*/from-source"))
+    assert "$2" not in sh(f"cairnctl restore staff --to {point} --dry-run --json")
     member.init(f"--from staff --to {point} --accept-loss older-users")
     assert member.at("user list").split() == ["root"]
     member.kill()
-    # The store of a restore that has undone a deletion is not the newest state.
+    # The store of a restore that has undone a deletion is not the newest state, and does not hide that deletion.
     member.init(f"--from staff --to {point} --accept-loss newer-users,old-store")
+    assert member.at("user list").split() == ["fired", "root"]
     member.kill()
     for source in "--from staff", f"--from staff --to {point}":
-        says(member.init_line(f"{source} --accept-loss older-users,old-store"), "--accept-loss store-users", 1)
-    member.init(f"--from staff --to {point} --accept-loss older-users,old-store,store-users")
-    assert "saved" in member.at("role list")
+        refusal = sh(member.init_line(source), 1)
+        assert "user fired was deleted" in refusal and "old-store,older-users,newer-users\n" in refusal, refusal
+        says(member.init_line(f"{source} --accept-loss older-users,old-store"), "user fired was added", 1)
+    member.init(f"--from staff --to {point} --accept-loss old-store,older-users,newer-users")
+    assert member.at("user list").split() == ["root"] and "saved" in member.at("role list")
     member.kill()
 
 

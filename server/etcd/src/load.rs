@@ -22,6 +22,7 @@ use cairn_core::{
     limits::{LIMITS_MAX, Limit},
     mirror::{self, UsersStep},
     rebuild::{self, GRANTED_INDEX, TXN_RECORDS},
+    registry::Registry,
     state::{alarms::Alarms, cluster_version_entry, lease_entry},
 };
 use cairn_engine::Db;
@@ -242,9 +243,7 @@ impl<R: ReadAt> EtcdDatabase<R> {
         load.small(SmallTree::Alarm, &mut alarms)?;
         self.load_users(load)?;
         self.load_limits(load)?;
-        if let Some(value) = self.value(REGISTRY, REGISTRY)? {
-            rebuild::load_registry(&mut load.loader, &decode(REGISTRY, REGISTRY, &value)?)?;
-        }
+        rebuild::load_registry(&mut load.loader, &self.registry()?)?;
         let version = self.value(CLUSTER, CLUSTER_VERSION)?;
         if let Some(version) = version.and_then(|text| Version::parse(&String::from_utf8_lossy(&text))) {
             if version > Version::OWN {
@@ -288,6 +287,14 @@ impl<R: ReadAt> EtcdDatabase<R> {
             users: self.all(AUTH_USERS, |value| authpb::User::decode(value).ok())?,
             roles: self.all(AUTH_ROLES, |value| authpb::Role::decode(value).ok())?,
         })
+    }
+
+    /// Returns the settings and the records of certificates. Only a database that Cairn wrote has any.
+    ///
+    /// # Errors
+    /// If they cannot be read.
+    pub fn registry(&self) -> Result<Registry> {
+        decode(REGISTRY, REGISTRY, &self.value(REGISTRY, REGISTRY)?.unwrap_or_default())
     }
 
     /// Returns the members that the database lists, sorted by id.

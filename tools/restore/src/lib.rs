@@ -2,9 +2,9 @@
 //! The plan of a restore: where its source ends, and what it would lose.
 //!
 //! The library of the tool `engine` inspects a source and executes the plan. `cairn init` gets the plan from `cairnctl`
-//! as JSON, and adds what its machine knows. So the daemon links this crate, but neither S3 nor age.
+//! in a file, and adds what its machine knows. So the daemon links this crate, but neither S3 nor age.
 //!
-//! Owns      the losses and their names, the choice between two states of the users, and the revision bump.
+//! Owns      the losses and their names, the choice among the known states of the users, and the revision bump.
 //! Holds     only [`Plan::accept`] makes an [`Accepted`], which every step that builds a store requires.
 //! Never     prints, or opens a file.
 
@@ -12,8 +12,9 @@ mod loss;
 mod users;
 
 pub use loss::{Loss, LossName, Rivalry, UserDifference};
-pub use users::{UserChoice, choose_users, users_of};
+pub use users::{LaterUsers, UserChoice, compare_users, users_of};
 
+use cairn_core::{mirror::UsersStep, registry::Registry};
 use serde::{Deserialize, Serialize};
 use std::{
     fmt,
@@ -21,6 +22,8 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
+/// `cairnctl` writes the plan to this file in its `--plan-dir`.
+pub const PLAN_FILE: &str = "plan.json";
 /// More revisions than a cluster uses between a loss and its recovery.
 pub const BUMP_STEP: NonZeroU64 = NonZeroU64::new(1_000_000_000).expect("it is not zero");
 /// The revisions that follow the clock begin on 1 January 2026.
@@ -28,15 +31,31 @@ const CLOCK_EPOCH: Duration = Duration::from_secs(1_767_225_600);
 /// No cluster sustains this rate, and revisions keep the 14 digits that Lua prints exactly for thirty years.
 const CLOCK_REVISIONS_PER_MS: u64 = 100;
 
-/// What a restore would do.
-#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+/// What a restore would do. It has password hashes and may have the key of a CA, so it is never printed whole.
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Plan {
     /// Describes the source for people, as names with values.
     pub facts: Vec<(String, String)>,
     pub end: SourceEnd,
     /// The highest revision that the source knows of. A backup may go on after its restore point.
     pub highest_revision: i64,
+    /// Without the losses of users, which depend on the operator's choice.
     pub losses: Vec<Loss>,
+    /// The users and roles of the restore point.
+    #[serde(with = "encoded")]
+    pub users: UsersStep,
+    pub later_users: Vec<LaterUsers>,
+    /// The settings of the source, and its records of CAs and certificates.
+    #[serde(with = "encoded")]
+    pub registry: Registry,
+    pub authority: Option<SavedAuthority>,
+}
+
+/// The files of a cluster's CA in PEM, which a continuous backup may have.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct SavedAuthority {
+    pub certificates: Vec<u8>,
+    pub keys: Vec<u8>,
 }
 
 /// The last state that the new cluster takes from its source. A number that the source does not record is 0.
@@ -49,9 +68,9 @@ pub struct SourceEnd {
 }
 
 /// Proves that the operator has accepted each loss of a plan.
-#[derive(Debug)]
 pub struct Accepted {
     losses: Vec<Loss>,
+    users: UsersStep,
 }
 
 /// The losses that the operator has not accepted.
@@ -69,9 +88,11 @@ impl Plan {
     /// # Errors
     /// With each loss whose name is not among `names`.
     pub fn accept(&self, names: &[LossName], command: &str) -> Result<Accepted, Refusal> {
-        let open = Vec::from_iter(self.losses.iter().filter(|loss| !names.contains(&loss.name())).cloned());
+        let UserChoice { users, losses } = self.choose_users(names.contains(&LossName::OlderUsers));
+        let losses = [self.losses.clone(), losses].concat();
+        let open = Vec::from_iter(losses.iter().filter(|loss| !names.contains(&loss.name())).cloned());
         if open.is_empty() {
-            return Ok(Accepted { losses: self.losses.clone() });
+            return Ok(Accepted { losses, users });
         }
         Err(Refusal { facts: self.facts.clone(), losses: open, command: command.to_owned() })
     }
@@ -80,6 +101,11 @@ impl Plan {
 impl Accepted {
     pub fn losses(&self) -> &[Loss] {
         &self.losses
+    }
+
+    /// Returns the users and roles that the new cluster gets.
+    pub fn users(&self) -> &UsersStep {
+        &self.users
     }
 
     /// Returns a paragraph for each loss.
@@ -94,22 +120,29 @@ pub fn fact_lines(facts: &[(String, String)]) -> String {
     facts.iter().map(|(name, value)| format!("{name:<width$}  {value}\n")).collect()
 }
 
+impl Refusal {
+    /// Returns a value for `--accept-loss`, with each name once.
+    fn names(&self, name_of: fn(&Loss) -> LossName) -> String {
+        let is_needed = |name: &LossName| self.losses.iter().any(|loss| name_of(loss) == *name);
+        Vec::from_iter(LossName::ALL.into_iter().filter(is_needed).map(LossName::as_str)).join(",")
+    }
+}
+
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "this restore has a loss that was not accepted. Nothing was changed.\n")?;
         if !self.facts.is_empty() {
             writeln!(f, "{}", fact_lines(&self.facts))?;
         }
-        let mut names = Vec::new();
         for loss in &self.losses {
             writeln!(f, "{}\n", loss.with_remedy())?;
-            if !names.contains(&loss.name().as_str()) {
-                names.push(loss.name().as_str());
-            }
         }
         let command = format!("{} --accept-loss", self.command);
-        let names = names.join(",");
-        let with_newest_users = names.replace(LossName::NewerUsers.as_str(), LossName::OlderUsers.as_str());
+        let names = self.names(Loss::name);
+        let with_newest_users = self.names(|loss| match loss {
+            Loss::NewerUsers { .. } => LossName::OlderUsers,
+            other => other.name(),
+        });
         if with_newest_users == names {
             return write!(f, "To accept the loss, run:\n  {command} {names}");
         }
@@ -135,6 +168,22 @@ pub fn bump_by_clock(revision: i64, highest: i64, now: SystemTime) -> NonZeroU64
     NonZeroU64::new(first - revision.unsigned_abs()).expect("the first revision is a step above the source's")
 }
 
+/// Serializes a protobuf message as its bytes.
+mod encoded {
+    use prost::Message;
+    use serde::{Deserialize as _, Deserializer, Serializer, de::Error as _};
+
+    pub(crate) fn serialize<S: Serializer>(message: &impl Message, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(message.encode_to_vec())
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>, M: Message + Default>(
+        from: D,
+    ) -> Result<M, D::Error> {
+        M::decode(&Vec::<u8>::deserialize(from)?[..]).map_err(D::Error::custom)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -143,18 +192,10 @@ mod tests {
     fn a_plan_is_accepted_only_with_the_name_of_each_loss() {
         let plan = Plan { losses: vec![Loss::Replaced, Loss::History], ..Plan::default() };
         let refusal =
-            plan.accept(&[LossName::History, LossName::OldStore], "restore").expect_err("one is open");
+            plan.accept(&[LossName::History, LossName::OldStore], "restore").err().expect("one is open");
         assert_eq!(refusal.losses, [Loss::Replaced]);
         assert!(refusal.to_string().ends_with("\n  restore --accept-loss later-writes"), "{refusal}");
         assert!(plan.accept(&[LossName::History, LossName::LaterWrites], "restore").is_ok());
-    }
-
-    #[test]
-    fn a_refusal_for_users_offers_the_newest_first() {
-        let plan = Plan { losses: vec![Loss::NewerUsers { differences: Vec::new() }], ..Plan::default() };
-        let refusal = plan.accept(&[], "restore").expect_err("it is open").to_string();
-        let commands = Vec::from_iter(refusal.lines().filter(|line| line.starts_with("  restore")));
-        assert_eq!(commands, ["  restore --accept-loss older-users", "  restore --accept-loss newer-users"]);
     }
 
     #[test]

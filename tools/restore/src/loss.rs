@@ -44,15 +44,18 @@ pub enum Loss {
     },
     /// The users of the restore point stay, and the later changes are undone.
     NewerUsers {
+        place: String,
         differences: Vec<UserDifference>,
     },
     /// The newest users take the place of those of the restore point.
     OlderUsers {
+        place: String,
         differences: Vec<UserDifference>,
     },
-    /// A store of another cluster with the same CA has users that the restored one will not have, or lacks some.
-    StoreUsers {
-        dir: String,
+    /// A later state differs from the newest one, which is in `newest`. Neither choice takes its users.
+    OtherUsers {
+        place: String,
+        newest: String,
         differences: Vec<UserDifference>,
     },
     /// A backup has later objects that were not read.
@@ -105,21 +108,19 @@ pub enum LossName {
     OtherSnapshot,
     NewerUsers,
     OlderUsers,
-    StoreUsers,
     Revocations,
     History,
     RunningSource,
 }
 
 impl LossName {
-    pub const ALL: [LossName; 10] = [
+    pub const ALL: [LossName; 9] = [
         LossName::MissingVoters,
         LossName::LaterWrites,
         LossName::OldStore,
         LossName::OtherSnapshot,
-        LossName::NewerUsers,
         LossName::OlderUsers,
-        LossName::StoreUsers,
+        LossName::NewerUsers,
         LossName::Revocations,
         LossName::History,
         LossName::RunningSource,
@@ -133,7 +134,6 @@ impl LossName {
             LossName::OtherSnapshot => "other-snapshot",
             LossName::NewerUsers => "newer-users",
             LossName::OlderUsers => "older-users",
-            LossName::StoreUsers => "store-users",
             LossName::Revocations => "revocations",
             LossName::History => "history",
             LossName::RunningSource => "running-source",
@@ -165,9 +165,8 @@ impl Loss {
             Loss::Replaced | Loss::LaterTimeline { .. } | Loss::LaterBackup { .. } => LossName::LaterWrites,
             Loss::OldStore { .. } | Loss::UnreadStore { .. } => LossName::OldStore,
             Loss::OtherSnapshot { .. } => LossName::OtherSnapshot,
-            Loss::NewerUsers { .. } => LossName::NewerUsers,
+            Loss::NewerUsers { .. } | Loss::OtherUsers { .. } => LossName::NewerUsers,
             Loss::OlderUsers { .. } => LossName::OlderUsers,
-            Loss::StoreUsers { .. } => LossName::StoreUsers,
             Loss::UnreadRevocations | Loss::DamagedRevocations { .. } => LossName::Revocations,
             Loss::History => LossName::History,
             Loss::RunningSource { .. } => LossName::RunningSource,
@@ -204,8 +203,8 @@ impl Loss {
             Loss::NewerUsers { .. } | Loss::OlderUsers { .. } => {
                 "One of the two states must go. Keep the newest, unless these changes are the mistake."
             }
-            Loss::StoreUsers { .. } => {
-                "Restore that cluster's own backup instead, or repeat the changes that you want after the restore."
+            Loss::OtherUsers { .. } => {
+                "Restore from that state instead, or repeat the changes that you want after the restore."
             }
             Loss::UnreadRevocations => {
                 "To avoid that, restore from the newest timeline, with the identities of all its objects. A \
@@ -270,16 +269,16 @@ impl fmt::Display for Loss {
                 }
                 Rivalry::OtherCluster => write!(f, "the snapshot {file} is of another cluster."),
             },
-            Loss::NewerUsers { differences } => {
-                write!(f, "these changes of users, roles and passwords since the restore point are undone:")?;
+            Loss::NewerUsers { place, differences } => {
+                write!(f, "these later changes of users, roles and passwords in {place} are undone:")?;
                 write_differences(f, differences)
             }
-            Loss::OlderUsers { differences } => {
-                write!(f, "these changes of users, roles and passwords since the restore point are kept:")?;
+            Loss::OlderUsers { place, differences } => {
+                write!(f, "these later changes of users, roles and passwords in {place} are kept:")?;
                 write_differences(f, differences)
             }
-            Loss::StoreUsers { dir, differences } => {
-                write!(f, "{dir} is of another cluster, and these changes of users in it are left out:")?;
+            Loss::OtherUsers { place, newest, differences } => {
+                write!(f, "the users in {place} are left out. They differ from those in {newest}:")?;
                 write_differences(f, differences)
             }
             Loss::UnreadRevocations => write!(

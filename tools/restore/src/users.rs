@@ -1,24 +1,40 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The choice between the users of a restore point and the newest known ones. Either may be the mistake.
 //!
-//! Holds     1. authentication is on if it is on in either state, and root can then administer the cluster;
-//!           2. no token of either state is valid in the result.
+//! Holds     1. the losses show each difference between the result and a later state, whichever is chosen. They list
+//!              the changes from the point to the newest state, and from that to each other one;
+//!           2. authentication is on if it is on in any state, and root can then administer the cluster;
+//!           3. the result has the highest revision, so no token of another state is valid in it, and no old store
+//!              passes for a later one.
 //! Never     puts a password hash into a difference.
 
-use crate::loss::{Loss, LossName, UserDifference};
+use crate::{
+    Plan,
+    loss::{Loss, UserDifference},
+};
 use cairn_common::syntax::escape_bytes;
 use cairn_core::{
     auth::{Auth, ROOT},
     mirror::UsersStep,
 };
 use cairn_proto::authpb::User;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The users that a restored cluster gets.
+/// The users and roles of a state that may be later than the restore point.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct LaterUsers {
+    /// Names the state for people.
+    pub place: String,
+    pub cluster_id: u64,
+    #[serde(with = "crate::encoded")]
+    pub users: UsersStep,
+}
+
+/// The users that a restored cluster gets, and what they lack of the other states.
 pub struct UserChoice {
     pub users: UsersStep,
-    /// It is `None` if only the switch for authentication differs.
-    pub loss: Option<Loss>,
+    pub losses: Vec<Loss>,
 }
 
 pub fn users_of(auth: &Auth) -> UsersStep {
@@ -30,26 +46,59 @@ pub fn users_of(auth: &Auth) -> UsersStep {
     }
 }
 
-/// Returns `None` if the users of the point need no change. The `newer` state is taken only if the operator has given
-/// up the `older` one, and not both.
-pub fn choose_users(older: &UsersStep, newer: &UsersStep, accepted: &[LossName]) -> Option<UserChoice> {
-    let differences = compare(older, newer);
-    let enabled = older.enabled || newer.enabled;
-    if differences.is_empty() && enabled == older.enabled {
-        return None;
+impl Plan {
+    /// Chooses the newest users, or else those of the restore point.
+    pub fn choose_users(&self, takes_newest: bool) -> UserChoice {
+        let point = &self.users;
+        let of_source = LaterUsers { place: "the source".to_owned(), cluster_id: 0, users: point.clone() };
+        let newest = self.newest_users().unwrap_or(&of_source);
+        let mut losses = Vec::new();
+        let differences = compare_users(point, &newest.users);
+        if !differences.is_empty() {
+            let place = newest.place.clone();
+            losses.push(if takes_newest {
+                Loss::OlderUsers { place, differences }
+            } else {
+                Loss::NewerUsers { place, differences }
+            });
+        }
+        for other in self.later_users.iter().filter(|other| !self.is_superseded(other)) {
+            let differences = compare_users(&newest.users, &other.users);
+            if !differences.is_empty() {
+                let place = other.place.clone();
+                losses.push(Loss::OtherUsers { place, newest: newest.place.clone(), differences });
+            }
+        }
+
+        let states =
+            || [&newest.users, point].into_iter().chain(self.later_users.iter().map(|later| &later.users));
+        let enabled = states().any(|state| state.enabled);
+        let revision = states().map(|state| state.revision).max().unwrap_or_default();
+        if losses.is_empty() && enabled == point.enabled && revision == point.revision {
+            return UserChoice { users: point.clone(), losses };
+        }
+        let kept = if takes_newest { &newest.users } else { point };
+        let mut users = UsersStep { enabled, revision: revision + 1, ..kept.clone() };
+        for other in states() {
+            if enabled && !users.users.iter().any(is_administrator) {
+                take_root(&mut users, other);
+            }
+        }
+        UserChoice { users, losses }
     }
-    let takes_newer = accepted.contains(&LossName::OlderUsers) && !accepted.contains(&LossName::NewerUsers);
-    let (kept, other) = if takes_newer { (newer, older) } else { (older, newer) };
-    let mut users = UsersStep { enabled, revision: older.revision.max(newer.revision) + 1, ..kept.clone() };
-    if enabled && !users.users.iter().any(is_administrator) {
-        take_root(&mut users, other);
+
+    /// Only the states of one cluster follow from each other. A store that an earlier restore has made counts more
+    /// changes, but it may have undone some. So the source's own cluster comes first.
+    fn newest_users(&self) -> Option<&LaterUsers> {
+        let candidates = self.later_users.iter().filter(|later| later.users.revision >= self.users.revision);
+        candidates.max_by_key(|later| (later.cluster_id == self.end.cluster_id, later.users.revision))
     }
-    let loss = match (differences.is_empty(), takes_newer) {
-        (true, _) => None,
-        (false, true) => Some(Loss::OlderUsers { differences }),
-        (false, false) => Some(Loss::NewerUsers { differences }),
-    };
-    Some(UserChoice { users, loss })
+
+    /// Returns whether another state of the same cluster has more changes.
+    fn is_superseded(&self, state: &LaterUsers) -> bool {
+        let mut of_cluster = self.later_users.iter().filter(|other| other.cluster_id == state.cluster_id);
+        of_cluster.any(|other| other.users.revision > state.users.revision)
+    }
 }
 
 fn is_administrator(user: &User) -> bool {
@@ -68,7 +117,7 @@ fn take_root(users: &mut UsersStep, other: &UsersStep) {
     }
 }
 
-fn compare(older: &UsersStep, newer: &UsersStep) -> Vec<UserDifference> {
+pub fn compare_users(older: &UsersStep, newer: &UsersStep) -> Vec<UserDifference> {
     let mut differences = Vec::new();
     for (user, pair) in pair_by_name(&older.users, &newer.users, |user| &user.name[..]) {
         match pair {
@@ -121,6 +170,9 @@ fn pair_by_name<'a, T>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{LossName, SourceEnd};
+
+    const SOURCE: u64 = 1;
 
     /// Each user is `name:password:role`.
     fn state(enabled: bool, revision: u64, users: &[&str]) -> UsersStep {
@@ -133,30 +185,79 @@ mod tests {
         UsersStep { enabled, revision, users: users.iter().map(user).collect(), roles: Vec::new() }
     }
 
+    /// Each later state has the id of its cluster.
+    fn plan_of(point: &UsersStep, later: &[(u64, &UsersStep)]) -> Plan {
+        let later_users = later.iter().map(|&(cluster_id, users)| LaterUsers {
+            place: format!("store {cluster_id}"),
+            cluster_id,
+            users: users.clone(),
+        });
+        let end = SourceEnd { cluster_id: SOURCE, ..SourceEnd::default() };
+        Plan { end, users: point.clone(), later_users: later_users.collect(), ..Plan::default() }
+    }
+
+    fn refusal(plan: &Plan, names: &[LossName]) -> String {
+        plan.accept(names, "restore").err().expect("a loss is open").to_string()
+    }
+
     #[test]
     fn the_operator_chooses_either_state_and_sees_each_difference() {
         let older = state(true, 5, &["alice:a:reader", "bob:leaked", "eve:e", "root:r:root"]);
         let newer = state(true, 9, &["alice:a", "bob:new", "root:r:root"]);
-        let kept = choose_users(&older, &newer, &[]).expect("they differ");
-        assert_eq!(kept.users, UsersStep { revision: 10, ..older.clone() });
-        let text = kept.loss.expect("a loss").to_string();
+        let plan = plan_of(&older, &[(SOURCE, &newer)]);
+        let text = refusal(&plan, &[]);
         let listed =
-            "\n  user alice lost the role reader\n  user bob got another password\n  user eve was deleted";
-        assert!(text.ends_with(listed), "{text}");
-
-        let taken = choose_users(&older, &newer, &[LossName::OlderUsers]).expect("they differ");
-        assert_eq!(taken.users, UsersStep { revision: 10, ..newer });
-        assert_eq!(taken.loss.map(|loss| loss.name()), Some(LossName::OlderUsers));
+            "\n  user alice lost the role reader\n  user bob got another password\n  user eve was deleted\n";
+        assert!(text.contains(listed), "{text}");
+        let commands = Vec::from_iter(text.lines().filter(|line| line.starts_with("  restore")));
+        assert_eq!(commands, ["  restore --accept-loss older-users", "  restore --accept-loss newer-users"]);
+        for (name, kept) in [(LossName::NewerUsers, older), (LossName::OlderUsers, newer)] {
+            let accepted = plan.accept(&[name], "restore").expect("it is named");
+            assert_eq!(*accepted.users(), UsersStep { revision: 10, ..kept });
+        }
     }
 
     #[test]
-    fn authentication_stays_on_if_either_state_has_it_on() {
-        let [off, on] = [false, true].map(|enabled| state(enabled, 3, &["root:r:root"]));
-        let choice = choose_users(&off, &on, &[]).expect("the switch changes");
-        assert!(choice.users.enabled && choice.loss.is_none());
-        assert!(choose_users(&on, &off, &[LossName::OlderUsers]).is_none());
+    fn an_earlier_restore_neither_hides_a_deletion_nor_passes_for_the_newest_state() {
+        let point = state(false, 5, &["fired:f"]);
+        let backup = state(false, 6, &["fired:f", "hired:h"]);
+        let store = state(false, 7, &["hired:h"]);
+        let restored = state(false, 8, &["fired:f"]);
+        let plan = plan_of(&point, &[(SOURCE, &backup), (SOURCE, &store), (2, &restored)]);
+        let text = refusal(&plan, &[]);
+        for line in ["fired was deleted", "hired was added", "fired was added", "hired was deleted"] {
+            assert_eq!(text.matches(line).count(), 1, "{line}: {text}");
+        }
+        assert!(text.contains("--accept-loss older-users,newer-users\n"), "{text}");
+        assert!(refusal(&plan, &[LossName::OlderUsers]).contains("the users in store 2 are left out"));
+        let accepted =
+            plan.accept(&[LossName::OlderUsers, LossName::NewerUsers], "restore").expect("both are named");
+        assert_eq!(*accepted.users(), UsersStep { revision: 9, ..store });
+    }
 
-        let without_root = choose_users(&state(false, 1, &[]), &on, &[]).expect("they differ").users;
+    #[test]
+    fn a_later_cluster_with_fewer_changes_is_listed_and_supplies_no_users() {
+        let point = state(false, 9, &["bob:leaked"]);
+        let plan = plan_of(&point, &[(2, &state(false, 4, &["bob:new", "eve:e"]))]);
+        assert!(refusal(&plan, &[LossName::OlderUsers]).contains("user bob got another password"));
+        assert_eq!(plan.choose_users(true).users.users, point.users);
+    }
+
+    #[test]
+    fn no_old_store_keeps_a_higher_revision_than_the_restored_users() {
+        let choice =
+            plan_of(&state(false, 5, &["a:a"]), &[(SOURCE, &state(false, 7, &["a:a"]))]).choose_users(false);
+        assert!(choice.losses.is_empty() && choice.users.revision == 8);
+    }
+
+    #[test]
+    fn authentication_stays_on_if_any_state_has_it_on() {
+        let [off, on] = [false, true].map(|enabled| state(enabled, 3, &["root:r:root"]));
+        let choice = plan_of(&off, &[(SOURCE, &on)]).choose_users(false);
+        assert!(choice.users.enabled && choice.losses.is_empty());
+        assert_eq!(plan_of(&on, &[(SOURCE, &off)]).choose_users(true).users, on);
+
+        let without_root = plan_of(&state(false, 1, &[]), &[(SOURCE, &on)]).choose_users(false).users;
         assert_eq!((without_root.enabled, without_root.users), (true, on.users));
     }
 }

@@ -92,6 +92,11 @@ pub(super) enum SetupError {
     #[error("the source was not read, for the reason above. No store here was changed.")]
     UnreadSource,
     #[error(
+        "the users of the source have changed since its plan was made. No store here was changed.\n\
+         Run the same command again. If the source is an etcd that has crashed, first start it and stop it."
+    )]
+    ChangedUsers,
+    #[error(
         "a rotation has dropped the CA in {dir}. Nothing was changed.\n\
          Move ca.pem and ca.key out of that directory, and run the same command again.",
         dir = .0.display()

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::enrollment::ca_chain;
 use cairn_core::registry::{Registry, rotated_out};
-use cairn_restore::{Loss, SourceEnd};
+use cairn_restore::{LaterUsers, Loss, Plan, SourceEnd};
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -98,19 +98,24 @@ impl OldStores {
         stores.into_iter().map(|store| &store.registry).collect()
     }
 
-    /// Returns the store whose users have the most changes, among those of the source's cluster or of one of these CAs.
-    pub(super) fn with_newest_users(
-        &self,
-        end: SourceEnd,
-        ca_ids: &[String],
-    ) -> Option<(&Path, &StoreIdentity)> {
-        let is_related = |store: &StoreIdentity| {
-            let has_ca = store.registry.authority.as_ref().is_some_and(|ca| ca_ids.contains(&ca.id));
-            has_ca || (end.cluster_id != 0 && store.cluster_id == end.cluster_id)
+    /// Returns the users of each store that may be later than the source, and has its cluster id, its CA, or one of
+    /// the new cluster's CAs.
+    pub(super) fn later_users(&self, plan: &Plan, held_ids: &[String]) -> Vec<LaterUsers> {
+        let ca_ids = Vec::from_iter(held_ids.iter().chain(plan.registry.authority.iter().map(|ca| &ca.id)));
+        let of_store = |store: &OldStore| {
+            let StoreIdentity { cluster_id, revision, registry, users, .. } = store.identity.as_ref()?;
+            let has_ca = registry.authority.as_ref().is_some_and(|ca| ca_ids.contains(&&ca.id));
+            let is_related = has_ca || (plan.end.cluster_id != 0 && *cluster_id == plan.end.cluster_id);
+            // A cluster from an earlier restore may have made its changes on an older state of the users.
+            let may_be_later = users.revision >= plan.users.revision || *revision > plan.end.revision;
+            let place = store.dir.display().to_string();
+            (is_related && may_be_later).then(|| LaterUsers {
+                place,
+                cluster_id: *cluster_id,
+                users: users.clone(),
+            })
         };
-        let others = self.0.iter().filter(|store| store.role != StoreRole::Source);
-        let readable = others.filter_map(|store| Some((store.dir.as_path(), store.identity.as_ref()?)));
-        readable.filter(|(_, store)| is_related(store)).max_by_key(|(_, store)| store.users.revision)
+        self.0.iter().filter(|store| store.role != StoreRole::Source).filter_map(of_store).collect()
     }
 
     /// Returns a loss for each store that may have writes which a source with this `end` lacks.

@@ -2,7 +2,8 @@
 //! The part of `cairn init --from` that puts a store from a backup or from directories in place.
 //!
 //! Owns      the order of these steps, and the marker file by which the same command continues after an interruption.
-//! Holds     1. nothing here changes before the new store is whole, its CA is chosen, and each loss is accepted;
+//! Holds     1. no store is built before its CA is chosen and each loss is accepted, and nothing here changes before it
+//!              is whole;
 //!           2. a store gives way only if its cluster has no quorum, and it is a source, or its loss is accepted;
 //!           3. the marker only says which store to expect. If that is not on the disk, it is built again;
 //!           4. a staged store is built again too while its source exists, because that may have changed since.
@@ -23,14 +24,18 @@ use super::{
 };
 use crate::enrollment::replacement::{FormerMembers, ReplacementProof};
 use cairn_common::text::shell_word;
-use cairn_core::registry::Registry;
-use cairn_host::security::pki::{MemberAddress, PkiDir};
+use cairn_core::{
+    mirror::UsersStep,
+    registry::{Registry, inherit_trust},
+};
+use cairn_host::security::pki::{CaFiles, MemberAddress, PkiDir};
 use cairn_member::ClusterOrigin;
-use cairn_restore::{Accepted, Loss, LossName, Plan, SourceEnd, bump_by_clock, choose_users, fact_lines};
+use cairn_restore::{
+    Accepted, Loss, LossName, PLAN_FILE, Plan, SourceEnd, bump_by_clock, compare_users, fact_lines,
+};
 use serde::{Deserialize, Serialize};
 use std::{
     fs::{self, File},
-    io,
     path::{Path, PathBuf},
     process::Command,
     time::SystemTime,
@@ -91,7 +96,7 @@ pub(super) fn finish(machine: &Machine) -> Result<(), SetupError> {
 
 /// Removes what an interrupted restore has left on a machine that joins a cluster instead.
 pub(super) fn abandon(machine: &Machine) -> Result<(), SetupError> {
-    remove_stage(&machine.data_dir()?.join(STAGE_DIR))?;
+    remove_staged(machine)?;
     old_cluster::forget(&machine.pki)?;
     finish(machine)
 }
@@ -103,7 +108,8 @@ impl StoreRebuild<'_> {
             InitFlags { replace: true, .. } => " as a replacement",
             _ => "",
         };
-        let undoes_users = self.flags.source.accept_loss.contains(&LossName::NewerUsers);
+        let names = &self.flags.source.accept_loss;
+        let undoes_users = names.contains(&LossName::NewerUsers) && !names.contains(&LossName::OlderUsers);
         let users = if undoes_users { " with its own users" } else { "" };
         format!("{:?}{purpose}{users}\n", (self.source, self.flags.source.of_backup()))
     }
@@ -126,7 +132,7 @@ impl StoreRebuild<'_> {
             let was_source_moved = self.source.has_dir(&data_dir) && !data_dir.join("member").exists();
             if was_source_moved && let Some(store) = self.expected_store_in(&stage)? {
                 self.check_place().await?;
-                return self.choose_ca(&stage, &store, &self.old_stores()?).map(Some);
+                return self.choose_ca(&store.registry, &self.old_stores()?).map(Some);
             }
             // A marker of 0.3.0 expects any store, so the one in place counts only once the staged one has gone.
             if !stage.join("member").exists()
@@ -149,7 +155,7 @@ impl StoreRebuild<'_> {
         self.machine.stop_member().await?;
         let staged = self.stage_store(member, &stage).await;
         if staged.is_err() {
-            remove_stage(&stage)?;
+            remove_staged(self.machine)?;
             if was_running {
                 self.machine.service.start().await?;
             }
@@ -192,37 +198,33 @@ impl StoreRebuild<'_> {
     }
 
     async fn stage_store(&self, member: &MemberAddress, stage: &Path) -> Result<StagedStore, SetupError> {
-        remove_stage(stage)?;
+        remove_staged(self.machine)?;
         let old_stores = self.old_stores()?;
         eprintln!("Reading the source.");
-        let plan = self.plan(member, stage, &old_stores)?;
-        let names = self.names_for_stage(&plan);
-        let for_stage = accept(&plan, &names)?;
+        let mut plan = self.read_plan(member, stage)?;
+        // `cairnctl` builds the store with these users. It does not know those of the old stores.
+        let users_as_built = plan.choose_users(false).users;
+        let staged = self.choose_ca(&plan.registry, &old_stores)?;
+        let held_ids = staged.ca.held_ids(&self.machine.pki)?;
+        let inherited = inherit_trust(&plan.registry, &old_stores.registries(), &held_ids);
+        let old_members = self.old_members(&plan.registry, &inherited);
+        self.add_machine(&mut plan, &old_stores, &held_ids)?;
+        let running = self.running_source(&plan, &staged, &old_members).await;
+        plan.losses.extend(running);
+
+        let words = std::env::args_os().map(|word| shell_word(&word.to_string_lossy()));
+        let accepted = plan.accept(&self.accepted_names(), &Vec::from_iter(words).join(" "))?;
         let mut report = fact_lines(&plan.facts);
+        report.extend(accepted.notices().iter().map(|notice| format!("\n{notice}\n")));
         eprintln!("{report}");
-        let (store, revision) = self.execute(&plan, &for_stage, &names, member, stage)?;
+
+        let (store, revision) = self.execute(&plan, &accepted, &users_as_built, member, stage)?;
+        // A copy that is made again keeps its own CA, and so it must keep its own revocations.
+        trust::inherit(stage, &store.registry, &old_stores, &held_ids)?;
         if revision == EMPTY_REVISION {
             eprintln!("Warning: the source has never had a key, so the new cluster is empty.");
         }
-
-        // The CA and the users of the source are known only now.
-        let staged = self.choose_ca(stage, &store, &old_stores)?;
-        let held_ids = staged.ca.held_ids(&self.machine.pki)?;
-        // A copy that is made again keeps its own CA, and so it must keep its own revocations.
-        let registry = trust::inherit(stage, &store.registry, &old_stores, &held_ids)?;
-        let old_members = self.old_members(&store.registry, &registry);
-        let mut losses = plan.losses.clone();
-        if let Some((dir, old)) = old_stores.with_newest_users(plan.end, &held_ids) {
-            losses.extend(self.compare_users(&plan, stage, &store, dir, old)?);
-        }
-        losses.extend(self.running_source(&plan, &store, &staged, &old_members).await);
-        let accepted = accept(&Plan { losses, ..Plan::default() }, &self.accepted_names())?;
-
-        for notice in accepted.notices() {
-            eprintln!("{notice}");
-            report += &format!("{notice}\n");
-        }
-        self.warn_of_unknown(&plan, &registry, &staged.ca);
+        self.warn_of_unknown(&plan, &inherited, &staged.ca);
         if self.flags.copy {
             old_cluster::forget(&self.machine.pki)?;
         } else if store.registry.authority.as_ref().is_none_or(|ca| !held_ids.contains(&ca.id)) {
@@ -243,47 +245,33 @@ impl StoreRebuild<'_> {
         Ok(staged)
     }
 
-    /// Takes the operator's choice between the users of the staged store and those of the old one in `dir`.
-    fn compare_users(
-        &self,
-        plan: &Plan,
-        stage: &Path,
-        staged: &StoreIdentity,
-        dir: &Path,
-        old: &StoreIdentity,
-    ) -> Result<Option<Loss>, SetupError> {
-        // A choice between the source's users has raised their revision by one, which an old store may have reached too.
-        if old.users.revision < staged.users.revision {
-            return Ok(None);
+    /// Returns the plan of the source. Its CA, if it has one, then waits in [`plan_dir`].
+    fn read_plan(&self, member: &MemberAddress, stage: &Path) -> Result<Plan, SetupError> {
+        let dir = plan_dir(self.machine);
+        let mut command = self.builder(member, stage)?;
+        command.arg("--plan-dir").arg(&dir.0);
+        source::run(command)?;
+        let plan: Plan = dir.read_json(PLAN_FILE)?;
+        if let Some(saved) = plan.authority.as_ref().filter(|_| !self.flags.copy) {
+            CaFiles::new(&saved.certificates, &saved.keys).restore(&dir)?;
         }
-        // Only a store of the source's own cluster is known to have all changes of a continuous backup. One that an
-        // earlier restore has made may have undone them, so it never supplies the users.
-        let is_continuous = matches!(self.source, Source::Backup(_)) && plan.end.cluster_id != 0;
-        let is_rival = is_continuous && old.cluster_id != plan.end.cluster_id;
-        let accepted = &self.flags.source.accept_loss[..];
-        let Some(choice) = choose_users(&staged.users, &old.users, if is_rival { &[] } else { accepted })
-        else {
-            return Ok(None);
-        };
-        trust::replace_users(stage, &staged.users, &choice.users)?;
-        Ok(match choice.loss {
-            Some(Loss::NewerUsers { differences })
-                if is_rival && !accepted.contains(&LossName::NewerUsers) =>
-            {
-                Some(Loss::StoreUsers { dir: dir.display().to_string(), differences })
-            }
-            loss => loss,
-        })
+        Ok(plan)
     }
 
-    /// Returns the plan of the source, with what the stores and the backup service of this machine have beyond it.
-    fn plan(&self, member: &MemberAddress, stage: &Path, old_stores: &OldStores) -> Result<Plan, SetupError> {
-        let mut plan = source::read_plan(self.builder(&self.accepted_names(), member, stage)?)?;
+    /// Adds to the plan what the stores and the backup service of this machine have beyond the source.
+    fn add_machine(
+        &self,
+        plan: &mut Plan,
+        old_stores: &OldStores,
+        held_ids: &[String],
+    ) -> Result<(), SetupError> {
         let given_up = GivenUp {
             later_writes: self.flags.copy || self.flags.source.to.is_some(),
             current_store: is_unfinished(self.machine) && self.is_unwritten(&self.machine.data_dir()?),
         };
         plan.losses.extend(old_stores.losses(plan.end, given_up));
+        let later_users = old_stores.later_users(plan, held_ids);
+        plan.later_users.extend(later_users);
         plan.highest_revision = plan.highest_revision.max(old_stores.highest_revision());
         let service = if self.flags.copy { None } else { ServiceBackup::list(self.machine, self.source) };
         if let Some(service) = service {
@@ -293,7 +281,7 @@ impl StoreRebuild<'_> {
                 plan.losses.extend(service.losses(plan.end));
             }
         }
-        Ok(plan)
+        Ok(())
     }
 
     /// Returns the losses that the operator has named, and those that the command implies.
@@ -308,33 +296,14 @@ impl StoreRebuild<'_> {
         names
     }
 
-    /// Returns the losses with which the store may be staged. Only that store shows how its users differ from those of an
-    /// old one. So a refusal for users waits until then, and lists all that its name would accept.
-    fn names_for_stage(&self, plan: &Plan) -> Vec<LossName> {
-        let mut names = self.accepted_names();
-        let is_open = |name| !names.contains(&name) && plan.losses.iter().any(|loss| loss.name() == name);
-        if is_open(LossName::NewerUsers) {
-            names.extend(plan.losses.iter().map(Loss::name));
-        }
-        names
-    }
-
     /// Returns the command of `cairnctl` that builds the store in `stage`.
-    fn builder(
-        &self,
-        accepted: &[LossName],
-        member: &MemberAddress,
-        stage: &Path,
-    ) -> Result<Command, SetupError> {
-        let ca_dir = (!self.flags.copy).then(|| staged_ca_dir(stage));
-        let mut command = self.source.builder(&self.flags.source, ca_dir.as_ref());
+    fn builder(&self, member: &MemberAddress, stage: &Path) -> Result<Command, SetupError> {
+        let mut command = self.source.builder(&self.flags.source);
         command.arg("--data-dir").arg(stage);
         command.arg(format!("--name={}", member.name));
         command.arg(format!("--initial-advertise-peer-urls={}", member.peer_url()));
-        command.args(accepted.iter().map(|name| format!("--accept-loss={name}")));
         // The builder outlives a killed `init`. It then keeps the lock, so that no other run shares its stage.
         command.stdin(self.lock.try_clone().map_err(SetupError::io("pass the lock to cairnctl"))?);
-        command.stderr(io::stderr());
         Ok(command)
     }
 
@@ -342,12 +311,16 @@ impl StoreRebuild<'_> {
     fn execute(
         &self,
         plan: &Plan,
-        _accepted: &Accepted,
-        names: &[LossName],
+        accepted: &Accepted,
+        users_as_built: &UsersStep,
         member: &MemberAddress,
         stage: &Path,
     ) -> Result<(StoreIdentity, i64), SetupError> {
-        let mut command = self.builder(names, member, stage)?;
+        let mut command = self.builder(member, stage)?;
+        let mut names = self.accepted_names();
+        names.retain(|name| *name != LossName::OlderUsers);
+        names.push(LossName::NewerUsers);
+        command.args(names.iter().map(|name| format!("--accept-loss={name}")));
         let mut bump = 0;
         // The clients of an etcd keep their revisions, unless `cairnctl` finds that writes may be missing.
         if !matches!(self.source, Source::StoppedEtcd(_)) {
@@ -359,12 +332,20 @@ impl StoreRebuild<'_> {
         }
         source::run(command)?;
         let store = StoreIdentity::read(stage)?.ok_or(SetupError::UnreadSource)?;
+        if !plan.later_users.is_empty() {
+            // A backup may still run, and the plan of an etcd lacks its WAL. The choice has not seen such changes.
+            if !compare_users(users_as_built, &store.users).is_empty() {
+                return Err(SetupError::ChangedUsers);
+            }
+            trust::replace_users(stage, &store.users, accepted.users())?;
+        }
         let revision = store.revision.saturating_sub_unsigned(bump);
         Ok((store, revision))
     }
 
     fn old_members(&self, of_source: &Registry, inherited: &Registry) -> FormerMembers {
-        let mut members = old_cluster::recorded_members(of_source);
+        // Even without an old store, this ends the keys of the members.
+        let mut members = old_cluster::recorded_members(&inherit_trust(of_source, &[], &[]));
         members.extend(old_cluster::recorded_members(inherited));
         if of_source.authority.is_none() {
             members.extend(old_cluster::members_with_flags(self.source));
@@ -376,7 +357,6 @@ impl StoreRebuild<'_> {
     async fn running_source(
         &self,
         plan: &Plan,
-        store: &StoreIdentity,
         staged: &StagedStore,
         members: &FormerMembers,
     ) -> Option<Loss> {
@@ -387,7 +367,7 @@ impl StoreRebuild<'_> {
         if self.flags.copy || (staged.replaces && self.proof.is_some_and(is_source)) {
             return None;
         }
-        if !staged.ca.is_of_source(&store.registry) {
+        if !staged.ca.is_of_source(&plan.registry) {
             old_cluster::warn_if_running(members).await;
             return None;
         }
@@ -414,29 +394,24 @@ impl StoreRebuild<'_> {
         }
     }
 
-    fn choose_ca(
-        &self,
-        stage: &Path,
-        store: &StoreIdentity,
-        old_stores: &OldStores,
-    ) -> Result<StagedStore, SetupError> {
+    fn choose_ca(&self, registry: &Registry, old_stores: &OldStores) -> Result<StagedStore, SetupError> {
         let mut saved = self.source.ca_dirs_beside();
-        saved.push(staged_ca_dir(stage));
+        saved.push(plan_dir(self.machine));
         let rotations = old_stores.rotations();
         let choice = ca_choice::choose(
-            store.registry.authority.as_ref(),
+            registry.authority.as_ref(),
             &self.machine.pki,
             &saved,
             &rotations,
             self.flags.copy,
         )?;
-        let replaces = self.proof.is_some() && choice.is_of_source(&store.registry);
+        let replaces = self.proof.is_some() && choice.is_of_source(registry);
         if self.flags.replace && !replaces {
             return Err(SetupError::ForeignReplacement);
         }
         // A source that records no CA may have had this one later. A repeated command has made the CA itself.
         let pki = &self.machine.pki;
-        let is_unknown = store.registry.authority.is_none() && pki.has_authority() && !self.has_mark();
+        let is_unknown = registry.authority.is_none() && pki.has_authority() && !self.has_mark();
         if self.flags.copy && is_unknown && pki.settings_if_any()?.is_some() {
             return Err(SetupError::SharedCa(pki.0.clone()));
         }
@@ -483,6 +458,7 @@ impl StoreRebuild<'_> {
     pub(super) fn install(&self) -> Result<(), SetupError> {
         let data_dir = self.machine.data_dir()?;
         let stage = self.stage()?;
+        remove_dir(&plan_dir(self.machine).0)?;
         self.machine.archive_store()?;
         let install = || {
             fs::rename(stage.join("member"), data_dir.join("member"))?;
@@ -493,19 +469,19 @@ impl StoreRebuild<'_> {
     }
 }
 
-fn accept(plan: &Plan, names: &[LossName]) -> Result<Accepted, SetupError> {
-    let words = std::env::args_os().map(|word| shell_word(&word.to_string_lossy()));
-    Ok(plan.accept(names, &Vec::from_iter(words).join(" "))?)
+/// The plan and the CA of a backup are secrets, so they wait among the keys of this machine.
+fn plan_dir(machine: &Machine) -> PkiDir {
+    PkiDir(machine.pki.file(STAGE_DIR))
 }
 
-/// A CA from a backup waits here until it has been compared with that of this machine.
-fn staged_ca_dir(stage: &Path) -> PkiDir {
-    PkiDir(stage.join("pki"))
+fn remove_staged(machine: &Machine) -> Result<(), SetupError> {
+    remove_dir(&plan_dir(machine).0)?;
+    remove_dir(&machine.data_dir()?.join(STAGE_DIR))
 }
 
-fn remove_stage(stage: &Path) -> Result<(), SetupError> {
-    if !stage.exists() {
+fn remove_dir(dir: &Path) -> Result<(), SetupError> {
+    if !dir.exists() {
         return Ok(());
     }
-    fs::remove_dir_all(stage).map_err(SetupError::io(format_args!("remove {}", stage.display())))
+    fs::remove_dir_all(dir).map_err(SetupError::io(format_args!("remove {}", dir.display())))
 }

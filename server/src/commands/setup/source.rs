@@ -4,14 +4,11 @@
 use super::{error::SetupError, flags::SourceFlags};
 use cairn_core::repair::store_file;
 use cairn_host::security::pki::PkiDir;
-use cairn_restore::Plan;
 use cairn_takeover::resolve_data_dir;
-use serde::Deserialize;
 use std::{
     ffi::OsString,
-    io,
     path::{Path, PathBuf},
-    process::Command,
+    process::{Command, Stdio},
 };
 
 /// A new store waits in this folder of the data directory until it replaces the present one.
@@ -31,27 +28,10 @@ pub(super) enum Source {
     RunningEtcd(String),
 }
 
-/// The JSON of a dry run.
-#[derive(Deserialize)]
-struct DryRun {
-    plan: Plan,
-}
-
-/// Runs a command of [`Source::builder`] or `cairnctl recover` for its plan, which changes nothing.
-pub(super) fn read_plan(mut command: Command) -> Result<Plan, SetupError> {
-    command.arg("--dry-run");
-    let run: DryRun = serde_json::from_slice(&run(command)?).map_err(|error| {
-        SetupError::io("read the plan of cairnctl, which must have the version of cairn")(io::Error::other(
-            error,
-        ))
-    })?;
-    Ok(run.plan)
-}
-
-/// Returns the report of `cairnctl`, in JSON.
-pub(super) fn run(mut command: Command) -> Result<Vec<u8>, SetupError> {
-    let output = command.arg("--json").output().map_err(SetupError::io("run cairnctl"))?;
-    if output.status.success() { Ok(output.stdout) } else { Err(SetupError::UnreadSource) }
+/// Runs a command of [`Source::builder`]. It prints its own errors.
+pub(super) fn run(mut command: Command) -> Result<(), SetupError> {
+    let status = command.stdout(Stdio::null()).status().map_err(SetupError::io("run cairnctl"))?;
+    if status.success() { Ok(()) } else { Err(SetupError::UnreadSource) }
 }
 
 /// Returns `cairnctl` from beside this binary, without the environment variables that name a cluster.
@@ -114,16 +94,10 @@ impl Source {
     }
 
     /// Returns the command that creates a data directory from this source. It lacks the flags of the new member.
-    pub(super) fn builder(&self, flags: &SourceFlags, ca_dir: Option<&PkiDir>) -> Command {
+    pub(super) fn builder(&self, flags: &SourceFlags) -> Command {
         let mut command = cairnctl();
         match self {
-            Source::Backup(address) => {
-                command.args(["restore", address]);
-                if let Some(dir) = ca_dir {
-                    command.arg("--authority-dir").arg(&dir.0);
-                }
-                command.args(arguments(&flags.of_backup()))
-            }
+            Source::Backup(address) => command.args(["restore", address]).args(arguments(&flags.of_backup())),
             Source::Survivors(dirs) => command.arg("recover").args(dirs),
             Source::StoppedEtcd(dirs) => command.args(["migrate", "from-data-dir"]).args(dirs),
             Source::RunningEtcd(_) => unreachable!("a running etcd is copied into a running cluster"),

@@ -5,7 +5,7 @@
 //! Holds     an old store that may have writes which the cluster lacks is named as such.
 //! Never     changes a store.
 
-use super::{error::SetupError, source};
+use super::error::SetupError;
 use cairn_core::{
     mirror::UsersStep,
     registry::Registry,
@@ -35,6 +35,8 @@ pub(crate) struct StoreIdentity {
     /// 0 if the store has none yet.
     pub cluster_id: u64,
     pub revision: i64,
+    /// The term and the index of the last entry of the WAL, if that was read.
+    last_entry: (u64, u64),
     pub registry: Registry,
     pub users: UsersStep,
 }
@@ -63,8 +65,9 @@ impl StoreIdentity {
             let base = LogBase { index: meta.applied_index, term: meta.applied_term, install };
             let wal = LogInspector::open_after(&**vfs, &dir.join("wal"), base.index, || Ok(None))?;
             let db = store.in_memory()?;
-            replay(&db, LogPart::behind(&wal, base)?.entries, |_| Ok(()))?;
-            StoreIdentity::decode(read_metadata(db.view())?)
+            let last = replay(&db, LogPart::behind(&wal, base)?.entries, |_| Ok(()))?.last_applied();
+            let identity = StoreIdentity::decode(read_metadata(db.view())?)?;
+            Ok(StoreIdentity { last_entry: (last.term.0, last.index.0), ..identity })
         })
     }
 
@@ -72,7 +75,8 @@ impl StoreIdentity {
         let registry = stored_registry(&pairs)?;
         let id = pairs.iter().find(|(key, _)| key == CLUSTER_ID).and_then(|(_, id)| id.first_chunk());
         let cluster_id = id.copied().map_or(0, u64::from_be_bytes);
-        Ok(StoreIdentity { cluster_id, revision, registry, users: users_of(&stored_auth(auth)?) })
+        let users = users_of(&stored_auth(auth)?);
+        Ok(StoreIdentity { cluster_id, revision, last_entry: NO_ENTRY, registry, users })
     }
 
     /// Returns whether the store has never had a key, and has no user, role or CA.
@@ -117,9 +121,9 @@ pub(super) fn voters(data_dir: &Path) -> Vec<Member> {
 
 /// Returns the cluster and the end of a stopped member, with its whole WAL applied.
 pub(super) fn read_end(data_dir: &Path) -> Option<ClusterOrigin> {
-    let mut command = source::cairnctl();
-    command.arg("recover").arg(data_dir);
-    source::read_plan(command).ok().map(|plan| origin_of(plan.end))
+    let StoreIdentity { cluster_id, revision, last_entry, .. } =
+        StoreIdentity::read_with_wal(&data_dir.join("member")).ok()??;
+    Some(ClusterOrigin { cluster_id, last_entry, revision, is_copy: false })
 }
 
 /// A snapshot names no cluster, and its origin is all zeros.
@@ -134,9 +138,7 @@ pub(crate) fn lost_writes_warning(
     origin: Option<ClusterOrigin>,
 ) -> Option<String> {
     let Some(end) = end else {
-        return Some(
-            "that store is in use or unreadable, and may have writes that this cluster lacks.".to_owned(),
-        );
+        return Some("that store is unreadable, and may have writes that this cluster lacks.".to_owned());
     };
     // A backup has no position in the Raft log, so only a higher revision says something about the store.
     let is_comparable = |origin: &ClusterOrigin| {

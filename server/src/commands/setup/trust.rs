@@ -16,17 +16,17 @@ use cairn_host::security::pki::{PkiDir, authority::NEW_MARK_FILE};
 use cairn_mvcc::{Batch, SCHEMA, SmallTree, Store};
 use std::{error::Error, io, path::Path};
 
-/// Returns the registry that the store in `stage` now has. `held_ids` are the CAs of the new cluster.
+/// Adds what the old stores know to the registry in `stage`. `held_ids` are the CAs of the new cluster.
 pub(super) fn inherit(
     stage: &Path,
     restored: &Registry,
     old_stores: &OldStores,
     held_ids: &[String],
-) -> Result<Registry, SetupError> {
+) -> Result<(), SetupError> {
     let merged = inherit_trust(restored, &old_stores.registries(), held_ids);
     warn_of_rotation(&merged, held_ids);
     if merged == *restored {
-        return Ok(merged);
+        return Ok(());
     }
     let failed =
         |reason: String| SetupError::io("record the revocations of the old stores")(io::Error::other(reason));
@@ -36,11 +36,14 @@ pub(super) fn inherit(
         return Err(failed("the new store does not have them".to_owned()));
     }
     report(restored, &merged);
-    Ok(merged)
+    Ok(())
 }
 
 /// Replaces the `present` users and roles of the store in `stage`.
 pub(super) fn replace_users(stage: &Path, present: &UsersStep, new: &UsersStep) -> Result<(), SetupError> {
+    if present == new {
+        return Ok(());
+    }
     let pairs = |state: &UsersStep| records::all(state.enabled, state.revision, &state.users, &state.roles);
     let replace = |batch: &mut Batch<'_>| {
         for (key, _) in pairs(present) {

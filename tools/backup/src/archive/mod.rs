@@ -26,5 +26,5 @@ mod trust;
 pub use crate::layout::{catalog, name, object};
 pub use chain::Fork;
 pub use lines::cluster_name;
-pub use plan::{PointPlan, plan_point};
+pub use plan::plan_point;
 pub use scrub::{ScrubReport, scrub_line};

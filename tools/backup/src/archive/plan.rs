@@ -12,24 +12,12 @@ use crate::{
 };
 use bytes::Bytes;
 use cairn_core::mirror::UsersStep;
-use cairn_restore::{Loss, LossName, Plan, SourceEnd, choose_users};
+use cairn_restore::{LaterUsers, Loss, Plan, SourceEnd};
 use prost::Message as _;
 
-pub struct PointPlan {
-    pub plan: Plan,
-    /// The encoded users and roles that must take the place of those of the point.
-    pub users: Option<Bytes>,
-}
-
-/// `accepted` decides between the users of the point and those at the end of its timeline.
-///
 /// # Errors
 /// If the target fails, or the users cannot be decoded.
-pub async fn plan_point(
-    reader: &BackupReader,
-    point: &RestorePoint,
-    accepted: &[LossName],
-) -> Result<PointPlan> {
+pub async fn plan_point(reader: &BackupReader, point: &RestorePoint) -> Result<Plan> {
     let mut losses = Vec::new();
     if reader.goal().is_none() {
         losses.extend(compare_with_snapshots(reader));
@@ -38,17 +26,17 @@ pub async fn plan_point(
         }
     }
     let trust = RestoredTrust::read(reader, point).await?;
-    let of_point = decode_users(&point.access.users)?;
-    let newest = decode_users(trust.newest_users.as_ref().unwrap_or(&point.access.users))?;
     // Even a cluster without authentication may have turned it on in those objects.
     if trust.has_unread_objects {
         losses.push(Loss::UnreadRevocations);
     }
-    let mut users = None;
-    if let Some(choice) = choose_users(&of_point, &newest, accepted) {
-        losses.extend(choice.loss);
-        users = Some(choice.users.encode_to_vec().into());
-    }
+    let cluster_id = reader.line.cluster_id;
+    // It counts even if it is the point, because no store of another cluster is then taken for the newest state.
+    let at_end = LaterUsers {
+        place: "the backup".to_owned(),
+        cluster_id,
+        users: decode_users(trust.newest_users.as_ref().unwrap_or(&point.access.users))?,
+    };
 
     let revision = point.revision;
     let written = point.second.map(|second| format!(", written {}", local_time(second))).unwrap_or_default();
@@ -60,8 +48,16 @@ pub async fn plan_point(
         let last = reader.listed_end.revision;
         facts.push(("left out".to_owned(), format!("the writes after revision {revision}, up to {last}")));
     }
-    let end = SourceEnd { cluster_id: reader.line.cluster_id, revision, ..SourceEnd::default() };
-    Ok(PointPlan { plan: Plan { facts, end, highest_revision: reader.highest_revision, losses }, users })
+    Ok(Plan {
+        facts,
+        end: SourceEnd { cluster_id, revision, ..SourceEnd::default() },
+        highest_revision: reader.highest_revision,
+        losses,
+        users: decode_users(&point.access.users)?,
+        later_users: vec![at_end],
+        registry: trust.registry,
+        authority: trust.authority,
+    })
 }
 
 fn decode_users(users: &Bytes) -> Result<UsersStep> {

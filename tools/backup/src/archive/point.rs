@@ -8,9 +8,9 @@
 
 use super::{catalog::Route, times::CLOCK_SKEW_MS_MAX};
 use crate::mutants::planted;
-use bytes::Bytes;
 use cairn_insight::{AccessRules, ChangeBatch, ChangeRecord, LeaseChange, StateUpdate};
 use cairn_mvcc::{KvRef, Revision, StoredChange};
+use cairn_restore::SavedAuthority;
 use std::{
     cmp::Ordering,
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -32,19 +32,10 @@ pub fn is_same_access(one: &AccessRules, other: &AccessRules) -> bool {
     one.users == other.users && one.registry == other.registry && has_same_limits
 }
 
-/// The files of a cluster's CA, in PEM.
-#[derive(Clone)]
-pub struct SavedAuthority {
-    pub certificates: Bytes,
-    pub keys: Bytes,
-}
-
-impl SavedAuthority {
-    pub(crate) fn of(access: &AccessRules) -> Option<SavedAuthority> {
-        let certificates = access.authority_certificates.clone();
-        let keys = access.authority_keys.clone();
-        (!keys.is_empty()).then_some(SavedAuthority { certificates, keys })
-    }
+pub(super) fn saved_authority(access: &AccessRules) -> Option<SavedAuthority> {
+    let certificates = access.authority_certificates.to_vec();
+    let keys = access.authority_keys.to_vec();
+    (!keys.is_empty()).then_some(SavedAuthority { certificates, keys })
 }
 
 /// The time of a point.
@@ -151,7 +142,7 @@ impl RestorePoint {
     }
 
     fn note_authority(&mut self, update: &StateUpdate) {
-        if let Some(authority) = update.access.as_ref().and_then(SavedAuthority::of) {
+        if let Some(authority) = update.access.as_ref().and_then(saved_authority) {
             self.authority = Some(authority);
         }
     }

@@ -9,7 +9,7 @@
 
 use super::{
     name::LineId,
-    point::{RestorePoint, SavedAuthority, decode_change},
+    point::{RestorePoint, decode_change},
     reader::{BackupReader, ReadError},
     trust::RestoredTrust,
 };
@@ -51,8 +51,8 @@ pub struct RebuiltPoint {
     pub is_in_doubt: bool,
     /// Two stores have the same digest only if they have the same state.
     pub digest: String,
-    /// The newest one of the timeline, whatever the point.
-    pub authority: Option<SavedAuthority>,
+    /// The timeline has the files of a CA.
+    pub has_authority: bool,
     may_lack_revocations: bool,
 }
 
@@ -133,7 +133,7 @@ pub async fn rebuild(
         users,
         is_in_doubt: point.is_in_doubt,
         digest: format!("{:x}", Sha256::digest(state)),
-        authority: trust.authority,
+        has_authority: trust.authority.is_some(),
         may_lack_revocations: trust.is_in_doubt,
     })
 }

@@ -10,13 +10,14 @@
 
 use super::{
     name::ObjectId,
-    point::{RestorePoint, SavedAuthority},
+    point::{RestorePoint, saved_authority},
     reader::{BackupReader, ReadError},
 };
 use crate::error::{BackupError, Result};
 use bytes::Bytes;
 use cairn_core::registry::{Registry, Revocation};
 use cairn_insight::AccessRules;
+use cairn_restore::SavedAuthority;
 use futures_util::StreamExt as _;
 use prost::Message as _;
 use std::{cmp::Reverse, pin::pin};
@@ -56,7 +57,7 @@ impl RestoredTrust {
             if let Some(access) = updates.filter_map(|update| update.access.as_ref()).next_back() {
                 newest_registry.get_or_insert(decode(access)?);
                 newest_users.get_or_insert_with(|| access.users.clone());
-                newest_authority = newest_authority.or_else(|| SavedAuthority::of(access));
+                newest_authority = newest_authority.or_else(|| saved_authority(access));
             }
             // Only one of two writers may save the CA's key.
             let needs_authority = newest_authority.is_none() && point.authority.is_some();

@@ -7,7 +7,8 @@
 use super::{
     CommandAction, CommandSpec, Invocation, recover_in_place,
     restore::{
-        ACCEPT_LOSS, DRY_RUN, NEW_MEMBER, TOKEN, json, member_dirs, new_member, request, run_and_print,
+        ACCEPT_LOSS, DRY_RUN, NEW_MEMBER, PLAN_DIR, TOKEN, is_dry_run, json, member_dirs, new_member,
+        request, run_and_print,
     },
 };
 use crate::{
@@ -35,7 +36,7 @@ pub(super) const COMMAND: CommandSpec = CommandSpec {
     name: "recover",
     arguments: "<data dir>... [--data-dir {output dir} [options] | --in-place]",
     about: "Recovers from quorum loss: creates a new cluster from the most recent survivor",
-    flags: &joined::<16>(
+    flags: &joined::<17>(
         &[
             text("data-dir", "", "Output data directory (default: only compare the survivors)"),
             FlagSpec::new(
@@ -52,6 +53,7 @@ pub(super) const COMMAND: CommandSpec = CommandSpec {
             TOKEN,
             ACCEPT_LOSS,
             DRY_RUN,
+            PLAN_DIR,
         ],
         NEW_MEMBER,
     ),
@@ -64,8 +66,9 @@ fn recover(Invocation { values, arguments, .. }: &Invocation) -> Outcome {
     };
     if values.switch("in-place") {
         let others = NEW_MEMBER.iter().chain([&TOKEN, &RESET_ROOT_PASSWORD]).map(|flag| flag.name);
-        if let Some(other) =
-            others.chain(["data-dir", "from-wal-dir", DRY_RUN.name]).find(|name| values.is_set(name))
+        if let Some(other) = others
+            .chain(["data-dir", "from-wal-dir", DRY_RUN.name, PLAN_DIR.name])
+            .find(|name| values.is_set(name))
         {
             return Err(Failure::arguments(format!("--in-place cannot be combined with --{other}")));
         }
@@ -95,11 +98,11 @@ fn recover(Invocation { values, arguments, .. }: &Invocation) -> Outcome {
         member.dir = std::env::temp_dir();
     }
     let json = json(values)?;
-    let is_dry_run = !has_target || values.switch(DRY_RUN.name);
+    let is_dry_run = !has_target || is_dry_run(values);
     let resets_password = !is_dry_run && values.switch(RESET_ROOT_PASSWORD.name);
     let root_password = if resets_password { Some(new_password()?) } else { None };
     let source = SourceAddress::Survivors { dirs, root_password };
-    run_and_print(RestoreRequest { source, is_dry_run, ..request(values, member)? }, json)
+    run_and_print(RestoreRequest { source, is_dry_run, ..request(values, member)? }, values, json)
 }
 
 /// Asks twice at a terminal. Otherwise reads one line.

@@ -15,10 +15,11 @@ use crate::{
 };
 use cairn_engine_tool::{
     cli,
-    tasks::{self, BumpRule, RestoreRequest, SourceAddress},
+    tasks::{self, BumpRule, RestoreReport, RestoreRequest, SourceAddress},
 };
 use cairn_etcd::{Release, bbolt::Database};
-use cairn_restore::LossName;
+use cairn_host::security::pki::PkiDir;
+use cairn_restore::{LossName, PLAN_FILE};
 use std::{fs::File, num::NonZeroU64, path::PathBuf};
 
 pub(super) const NEW_MEMBER: &[FlagSpec] = &[
@@ -45,6 +46,8 @@ pub(super) const ACCEPT_LOSS: FlagSpec = FlagSpec::new(
 .own();
 pub(super) const DRY_RUN: FlagSpec =
     switch("dry-run", "Print the plan with its losses, and write nothing").own();
+pub(super) const PLAN_DIR: FlagSpec =
+    text("plan-dir", "", "For `cairn init`: only save the plan here, with password hashes and CA keys").own();
 /// The default of `etcdutl`.
 const ETCD_TOKEN: &str = "etcd-cluster";
 const SKIP_HASH_CHECK: FlagSpec = switch(
@@ -70,7 +73,7 @@ pub(super) const FROM_DATA_DIR: CommandSpec = CommandSpec {
     name: "from-data-dir",
     arguments: "<etcd's data dir>... --data-dir {output dir} [options]",
     about: "Creates a Cairn data directory from a stopped etcd's most up-to-date member",
-    flags: &joined::<13>(
+    flags: &joined::<14>(
         &[
             DATA_DIR,
             FlagSpec::new(
@@ -88,6 +91,7 @@ pub(super) const FROM_DATA_DIR: CommandSpec = CommandSpec {
             TOKEN,
             ACCEPT_LOSS,
             DRY_RUN,
+            PLAN_DIR,
         ],
         NEW_MEMBER,
     ),
@@ -152,8 +156,22 @@ pub(super) fn member_dirs(values: &FlagValues, dirs: &[String]) -> Outcome<Vec<c
     Ok(dirs.iter().enumerate().map(member).collect())
 }
 
-pub(super) fn run_and_print(request: RestoreRequest, json: bool) -> Outcome {
-    Ok(tasks::print_report(tasks::restore(request)?, json)?)
+pub(super) fn is_dry_run(values: &FlagValues) -> bool {
+    values.switch(DRY_RUN.name) || values.is_set(PLAN_DIR.name)
+}
+
+pub(super) fn run(request: RestoreRequest, values: &FlagValues) -> Outcome<RestoreReport> {
+    let report = tasks::restore(request)?;
+    if let Some(plan) = &report.plan
+        && let Some(dir) = values.explicit(PLAN_DIR.name)
+    {
+        PkiDir(dir.into()).write_json(PLAN_FILE, plan)?;
+    }
+    Ok(report)
+}
+
+pub(super) fn run_and_print(request: RestoreRequest, values: &FlagValues, json: bool) -> Outcome {
+    Ok(tasks::print_report(run(request, values)?, json)?)
 }
 
 /// A report knows no YAML.
@@ -178,7 +196,7 @@ fn snapshot(Invocation { values, arguments, .. }: &Invocation) -> Outcome {
     }
     // etcdutl accepts every format here, and scripts set one for all their commands.
     let json = json(values).unwrap_or_default();
-    run_and_print(request(values, new)?, json)
+    run_and_print(request(values, new)?, values, json)
 }
 
 /// Restores with the errors and the log output of `etcdutl` (UT-3).
@@ -232,8 +250,8 @@ fn from_data_dir(Invocation { values, arguments, .. }: &Invocation) -> Outcome {
     let release = values.explicit("etcd-version").map(parse).transpose()?;
     let request = RestoreRequest {
         source: SourceAddress::Etcd { dirs, release },
-        is_dry_run: values.switch(DRY_RUN.name),
+        is_dry_run: is_dry_run(values),
         ..request(values, new_member(values, first)?)?
     };
-    run_and_print(request, json(values)?)
+    run_and_print(request, values, json(values)?)
 }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `restore`: makes a member of a new cluster, or a snapshot of etcd, from a point of any backup.
 //!
-//! Owns      its flags, the CA that it takes from a backup, and the file of a snapshot.
+//! Owns      its flags, and the file of a snapshot.
 //! Holds     by default clients notice the restore: the revision leaps beyond all that the target knows, and all before
 //!           it is compacted.
 //! Never     changes the backup.
@@ -9,7 +9,7 @@
 use super::{
     CommandAction, CommandSpec, Invocation,
     backup::source::{READ_FLAGS, open_reader, read_options, refuse_flags},
-    restore::{self, ACCEPT_LOSS, DRY_RUN},
+    restore::{self, ACCEPT_LOSS, DRY_RUN, PLAN_DIR},
     snapshot,
 };
 use crate::{
@@ -26,7 +26,6 @@ use cairn_backup::{
 };
 use cairn_core::Version;
 use cairn_engine_tool::tasks::{self, BumpRule, PointSource, RestoreReport, SourceAddress, StoreBuilder};
-use cairn_host::security::pki::{CaFiles, PkiDir};
 use std::{
     io::{BufWriter, Write as _},
     path::Path,
@@ -41,7 +40,7 @@ const MEMBER_FLAGS: &[FlagSpec] = &[
     restore::NEW_MEMBER[3],
     restore::TOKEN,
     DRY_RUN,
-    text("authority-dir", "", "Directory to restore the backed-up CA to, unless it has a CA already"),
+    PLAN_DIR,
     number(
         "bump-revision",
         "0",
@@ -104,25 +103,13 @@ fn make_member(values: &FlagValues, address: &str, goal: Option<Moment>) -> Outc
     let data_dir = member.dir.display().to_string();
     let mut request = restore::request(values, member)?;
     request.source = SourceAddress::Backup(read_options(values, goal)?);
-    request.is_dry_run = values.switch(DRY_RUN.name);
+    request.is_dry_run = restore::is_dry_run(values);
     if request.bump == BumpRule::IfBehind {
         request.bump = BumpRule::Always;
     }
-    let mut report = tasks::restore(request)?;
-    if report.cluster.is_none() {
-        return Ok(report);
-    }
-    report.add_field("data_dir", &data_dir);
-    if let Some(dir) = values.explicit("authority-dir") {
-        let state = match &report.authority {
-            None => "none in this backup",
-            Some(saved) => {
-                let is_restored =
-                    CaFiles::new(&saved.certificates, &saved.keys).restore(&PkiDir(dir.into()))?;
-                if is_restored { "restored" } else { "kept the one that was here" }
-            }
-        };
-        report.add_fact("authority", state);
+    let mut report = restore::run(request, values)?;
+    if report.cluster.is_some() {
+        report.add_field("data_dir", &data_dir);
     }
     Ok(report)
 }
@@ -135,7 +122,7 @@ async fn make_snapshot(
     version: Option<Version>,
 ) -> Outcome<RestoreReport> {
     let names = restore::accepted_losses(values)?;
-    let source = PointSource::inspect(open_reader(address, values, goal, None).await?, &names).await?;
+    let source = PointSource::inspect(open_reader(address, values, goal, None).await?).await?;
     let accepted = source.plan.accept(&names, &tasks::own_command());
     let accepted = accepted.map_err(|refusal| Failure::error(refusal.to_string()))?;
     let part = PartialFile::begin(Path::new(file))?;

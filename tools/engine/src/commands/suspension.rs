@@ -6,8 +6,10 @@
 //!           2. no token from before is valid afterwards.
 
 use cairn_core::auth::{Auth, RecordWrite, records};
+use cairn_core::mirror::UsersStep;
 use cairn_mvcc::{Batch, SmallTree};
 use cairn_proto::authpb::User;
+use cairn_restore::users_of;
 use serde::Serialize;
 
 use crate::bytes::escaped;
@@ -39,9 +41,22 @@ pub(crate) struct Suspension<'a> {
 }
 
 impl Suspension<'_> {
+    fn affects(&self, user: &User) -> bool {
+        !user.roles.is_empty() && self.spared != Some(&user.name[..])
+    }
+
     fn users(&self) -> impl Iterator<Item = &User> {
-        let is_spared = |user: &User| self.spared == Some(&user.name[..]);
-        self.auth.users().filter(move |user| !user.roles.is_empty() && !is_spared(user))
+        self.auth.users().filter(|user| self.affects(user))
+    }
+
+    /// Returns the users and roles that [`Suspension::apply`] leaves.
+    pub(super) fn result(&self) -> UsersStep {
+        let mut state = users_of(self.auth);
+        state.revision += AUTH_REVISION_BUMP;
+        for user in state.users.iter_mut().filter(|user| self.affects(user)) {
+            user.roles.clear();
+        }
+        state
     }
 
     pub(super) fn list(&self) -> Vec<SuspendedUser> {

@@ -373,7 +373,7 @@ async fn verify(
         keys: Some(rebuilt.keys),
         hash,
         expected: expected.map(|expected| expected.hash),
-        has_authority: rebuilt.authority.is_some(),
+        has_authority: rebuilt.has_authority,
         state,
     })
 }

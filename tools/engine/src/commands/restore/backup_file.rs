@@ -13,14 +13,15 @@ use std::sync::Arc;
 use cairn_core::Command;
 use cairn_core::history::{History, HistoryEntry};
 use cairn_core::replay::replay;
+use cairn_core::state::{stored_auth, stored_registry};
 use cairn_engine::Options;
 use cairn_engine::embedded::EmbeddedKind;
 use cairn_engine::inspect::Store;
 use cairn_engine::io::Vfs;
 use cairn_engine::snapshot::{BackupFiles, BackupSummary, RestoreTo, read_head, restore};
 use cairn_engine::wal::LogPart;
-use cairn_mvcc::{InspectedStore, SCHEMA};
-use cairn_restore::{Accepted, Plan, SourceEnd};
+use cairn_mvcc::{InspectedStore, SCHEMA, SmallTree};
+use cairn_restore::{Accepted, Plan, SourceEnd, users_of};
 
 use super::Source;
 use super::report::RestoreReport;
@@ -47,7 +48,7 @@ pub(super) struct BackupFile {
 /// The store with the whole WAL applied.
 #[derive(Default)]
 struct FinalState {
-    end: SourceEnd,
+    plan: Plan,
     members: usize,
     has_history_id: bool,
 }
@@ -72,14 +73,22 @@ impl FinalState {
         let files: Arc<dyn Vfs> = Arc::new(BackupFiles::open(&*vfs(), file)?);
         let db = Store::open(&files, file, SCHEMA)?.in_memory()?;
         let state = replay(&db, log.entries.clone(), |_| Ok(()))?;
+        let stored = InspectedStore::new(db.view())?;
         let end = SourceEnd {
             cluster_id: state.cluster().cluster_id.map_or(0, |id| id.0),
             term: state.last_applied().term.0,
             index: state.last_applied().index.0,
-            revision: InspectedStore::new(db.view())?.revision(),
+            revision: stored.revision(),
+        };
+        let plan = Plan {
+            end,
+            highest_revision: end.revision,
+            users: users_of(&stored_auth(stored.small_scan(SmallTree::Auth)?)?),
+            registry: stored_registry(&stored.small_scan(SmallTree::Meta)?)?,
+            ..Plan::default()
         };
         let has_history_id = History::lock(&state.history()).record.id != 0;
-        Ok(FinalState { end, members: state.cluster().members.iter().count(), has_history_id })
+        Ok(FinalState { plan, members: state.cluster().members.iter().count(), has_history_id })
     }
 }
 
@@ -104,7 +113,7 @@ impl BackupFile {
             None if self.state.members > 1 => ClusterPlan::from_args(args)?,
             None => return Ok(None),
         };
-        let SourceEnd { cluster_id, term, index, .. } = self.state.end;
+        let SourceEnd { cluster_id, term, index, .. } = self.state.plan.end;
         let owner = if is_embedded { self.log.base.install.0 } else { cluster_id };
         cluster.bind_to_state(&format!("{owner:x}-{term}-{index}"));
         Ok(Some(cluster))
@@ -113,10 +122,8 @@ impl BackupFile {
 
 impl Source for BackupFile {
     fn plan(&self) -> Plan {
-        let end = self.state.end;
-        let facts =
-            vec![("backup".to_owned(), format!("{}, at revision {}", self.file.display(), end.revision))];
-        Plan { facts, end, highest_revision: end.revision, losses: Vec::new() }
+        let source = format!("{}, at revision {}", self.file.display(), self.state.plan.end.revision);
+        Plan { facts: vec![("backup".to_owned(), source)], ..self.state.plan.clone() }
     }
 
     fn execute(self: Box<Self>, _accepted: &Accepted, args: &RestoreArgs) -> Outcome<RestoreReport> {

@@ -25,7 +25,7 @@ use serde::Serialize;
 
 use super::Source;
 use super::report::{RestoreReport, to_json};
-use super::snapshot::{EtcdLog, make, open, refused};
+use super::snapshot::{EtcdLog, make, open, plan_of_database, refused};
 use crate::cli;
 use crate::commands::founding::ClusterPlan;
 use crate::outcome::{Failure, Outcome};
@@ -71,6 +71,9 @@ pub(super) struct DirComparison {
     missing_voters: BTreeSet<String>,
     /// Whether the missing voters are a quorum.
     may_have_lost_writes: bool,
+    /// It has the users of the newest database. Only the conversion applies the WAL.
+    #[serde(skip)]
+    of_database: Plan,
     #[serde(skip)]
     release: Option<Release>,
     #[serde(skip)]
@@ -97,7 +100,7 @@ impl Source for DirComparison {
     fn plan(&self) -> Plan {
         let voters = Vec::from_iter(self.missing_voters.iter().cloned());
         let loss = self.may_have_lost_writes.then_some(Loss::MissingVoters { voters, revision: None });
-        Plan { facts: self.facts().0, losses: Vec::from_iter(loss), ..Plan::default() }
+        Plan { facts: self.facts().0, losses: Vec::from_iter(loss), ..self.of_database.clone() }
     }
 
     fn fields(&self) -> serde_json::Value {
@@ -169,7 +172,9 @@ impl DirComparison {
         }
         let missing = newest.voter_sets.iter().flat_map(|voters| voters.difference(&read));
         let missing_voters = missing.map(|id| format!("{id:x}")).collect();
+        let of_database = plan_of_database(&newest.database_path, &open(&newest.database_path)?)?;
         Ok(DirComparison {
+            of_database,
             directories: members,
             damaged,
             missing_voters,

@@ -104,12 +104,12 @@ fn run_steps(request: RestoreRequest) -> Outcome<RestoreReport> {
         ClusterPlan::from_args(&member)?;
         target::refuse_member(&member.dir)?;
     }
-    let (source, folder_losses) = inspect(source, &member, &accepted, has_etcd_ids)?;
+    let (source, folder_losses) = inspect(source, &member, has_etcd_ids)?;
 
     let mut plan = source.plan();
     plan.losses.extend(folder_losses);
     if is_dry_run {
-        return Ok(RestoreReport::of_plan(&plan, source.fields()));
+        return Ok(RestoreReport::of_plan(plan, source.fields()));
     }
     if bump != BumpRule::AsGiven {
         let needed = source.needed_bump().or((bump == BumpRule::Always).then_some(BUMP_STEP));
@@ -130,7 +130,6 @@ fn run_steps(request: RestoreRequest) -> Outcome<RestoreReport> {
 fn inspect(
     address: SourceAddress,
     member: &RestoreArgs,
-    accepted: &[LossName],
     has_etcd_ids: bool,
 ) -> Outcome<(Box<dyn Source>, Vec<Loss>)> {
     let scratch = &scratch_dir(member);
@@ -147,7 +146,7 @@ fn inspect(
     let backup = BackupSource::detect(path).map_err(Failure::Backup)?;
     let source: Box<dyn Source> = match backup.file() {
         Some(file) if format_of(file)? == FileFormat::Backup => Box::new(backup_file::inspect(file)?),
-        None if backup == BackupSource::Continuous => Box::new(point::inspect(path, options, accepted)?),
+        None if backup == BackupSource::Continuous => Box::new(point::inspect(path, options)?),
         None if !path.is_dir() => return Err(Failure::Unable(format!("{} is no file", path.display()))),
         // The reader of snapshots also names whatever is neither a backup nor a snapshot.
         file => Box::new(snapshot::inspect(file.unwrap_or(path), member, scratch, has_etcd_ids)?),

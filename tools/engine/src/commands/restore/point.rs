@@ -9,16 +9,16 @@
 use std::num::NonZeroU64;
 use std::path::Path;
 
-use bytes::Bytes;
 use cairn_backup::BackupError;
+use cairn_backup::archive::plan_point;
 use cairn_backup::archive::point::RestorePoint;
 use cairn_backup::archive::reader::{BackupReader, ReadError, ReadOptions};
 use cairn_backup::archive::rebuild::{RebuiltPoint, default_bump};
-use cairn_backup::archive::{PointPlan, plan_point};
 use cairn_backup::moment::{local_time, utc_time};
 use cairn_backup::storage::BackupStorage;
 use cairn_common::text::counted;
-use cairn_restore::{Accepted, LossName, Plan};
+use cairn_restore::{Accepted, Plan};
+use prost::Message as _;
 use serde::Serialize;
 use tokio::runtime::Runtime;
 
@@ -34,8 +34,6 @@ pub struct PointSource {
     pub plan: Plan,
     reader: BackupReader,
     point: RestorePoint,
-    /// The users and roles that take the place of those of the point.
-    users: Option<Bytes>,
 }
 
 #[derive(Serialize)]
@@ -58,20 +56,15 @@ pub(super) struct BlockingPointSource {
 }
 
 impl PointSource {
-    /// `accepted` decides which users the point gets.
-    ///
     /// # Errors
     /// If the point cannot be read.
-    pub async fn inspect(
-        mut reader: BackupReader,
-        accepted: &[LossName],
-    ) -> Result<PointSource, BackupError> {
+    pub async fn inspect(mut reader: BackupReader) -> Result<PointSource, BackupError> {
         let find = async |reader: &BackupReader, point: RestorePoint| {
-            let planned = plan_point(reader, &point, accepted).await?;
-            Ok((point, planned))
+            let plan = plan_point(reader, &point).await?;
+            Ok((point, plan))
         };
-        let (point, PointPlan { plan, users }) = reader.with_point(find).await?;
-        Ok(PointSource { plan, reader, point, users })
+        let (point, plan) = reader.with_point(find).await?;
+        Ok(PointSource { plan, reader, point })
     }
 
     /// Runs `load`, which fills a store from the point. Returns what that has made, and the report on the point.
@@ -80,13 +73,13 @@ impl PointSource {
     /// If `load` fails, and no other route leads to the point.
     pub async fn load<T>(
         self,
-        _accepted: &Accepted,
+        accepted: &Accepted,
         load: impl AsyncFn(&BackupReader, &RestorePoint) -> Result<(T, RebuiltPoint), ReadError>,
     ) -> Result<(T, RestoreReport), BackupError> {
-        let PointSource { mut reader, point, users, .. } = self;
+        let PointSource { plan, mut reader, point } = self;
         let load_with_users = async |reader: &BackupReader, mut point: RestorePoint| {
-            if let Some(users) = &users {
-                point.access.users = users.clone();
+            if *accepted.users() != plan.users {
+                point.access.users = accepted.users().encode_to_vec().into();
             }
             load(reader, &point).await
         };
@@ -99,7 +92,6 @@ impl PointSource {
         let mut report = describe(&point);
         report.warnings.extend(reader.warnings());
         report.warnings.extend(point.warning().filter(|_| point.is_in_doubt).map(str::to_owned));
-        report.authority = point.authority;
         Ok((made, report))
     }
 }
@@ -131,18 +123,14 @@ fn describe(point: &RebuiltPoint) -> RestoreReport {
     RestoreReport::new(facts, &fields)
 }
 
-pub(super) fn inspect(
-    path: &Path,
-    options: ReadOptions,
-    accepted: &[LossName],
-) -> Outcome<BlockingPointSource> {
+pub(super) fn inspect(path: &Path, options: ReadOptions) -> Outcome<BlockingPointSource> {
     let inspect = || {
         let address =
             path.to_str().ok_or_else(|| BackupError::other("the path of the backup is not UTF-8"))?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let source = runtime.block_on(async {
             let reader = BackupReader::open(BackupStorage::open(address, false)?, options).await?;
-            PointSource::inspect(reader, accepted).await
+            PointSource::inspect(reader).await
         })?;
         Ok(BlockingPointSource { source, runtime })
     };

@@ -1,11 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What a restore has made or would make, and how each command prints that.
 
-use cairn_backup::archive::point::SavedAuthority;
 use cairn_common::text::{grouped, shell_word};
 use cairn_restore::{Accepted, Plan};
 use serde::Serialize;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use crate::cli::RestoreArgs;
 use crate::commands::founding::NewCluster;
@@ -17,8 +16,8 @@ use crate::output::{FactList, Output};
 pub struct RestoreReport {
     /// It is `None` after a dry run, and if the restored member is the one that was copied.
     pub cluster: Option<NewCluster>,
-    /// The CA, if a continuous backup has it.
-    pub authority: Option<SavedAuthority>,
+    /// Only a dry run has it.
+    pub plan: Option<Plan>,
     /// The last lines for people.
     pub closing: Vec<String>,
     pub(super) facts: FactList,
@@ -40,11 +39,13 @@ impl RestoreReport {
         RestoreReport { facts, fields, ..RestoreReport::default() }
     }
 
-    pub(super) fn of_plan(plan: &Plan, fields: Value) -> RestoreReport {
+    pub(super) fn of_plan(plan: Plan, fields: Value) -> RestoreReport {
+        let losses = [plan.losses.clone(), plan.choose_users(false).losses].concat();
         let mut report = RestoreReport::new(FactList(plan.facts.clone()), &fields);
-        report.add_field("plan", plan);
-        report.closing.extend(plan.losses.iter().map(|loss| format!("{}\n", loss.with_remedy())));
+        report.add_field("plan", &json!({ "facts": plan.facts, "end": plan.end, "losses": losses }));
+        report.closing.extend(losses.iter().map(|loss| format!("{}\n", loss.with_remedy())));
         report.closing.push("nothing was written: this is only the plan".to_owned());
+        report.plan = Some(plan);
         report
     }
 
@@ -86,12 +87,6 @@ impl RestoreReport {
 
     pub fn add_field(&mut self, name: &str, value: &impl Serialize) {
         self.fields.insert(name.to_owned(), to_json(value));
-    }
-
-    /// Adds a fact that JSON has under the same name.
-    pub fn add_fact(&mut self, name: &str, value: &str) {
-        self.facts.add(name, value);
-        self.add_field(name, &value);
     }
 
     pub(crate) fn print(self, output: &mut Output) -> Outcome<()> {

@@ -18,6 +18,7 @@ use cairn_etcd::{
 use cairn_mvcc::{SCHEMA, StoredChange};
 use cairn_restore::{Accepted, Plan, SourceEnd};
 use serde::Serialize;
+use serde_json::json;
 
 use super::Source;
 use super::report::RestoreReport;
@@ -32,21 +33,13 @@ use cairn_common::text::{grouped, size};
 /// etcd's default cost of a password hash.
 const BCRYPT_COST: u32 = 10;
 
-#[derive(Serialize)]
 pub(super) struct Snapshot {
-    #[serde(rename = "snapshot")]
-    name: String,
-    snapshot_bytes: u64,
-    #[serde(skip)]
     file: PathBuf,
-    #[serde(skip)]
+    file_bytes: u64,
     database: EtcdDatabase<File>,
-    #[serde(skip)]
-    revision: i64,
+    plan: Plan,
     /// The checksum of all keys and values.
-    #[serde(skip)]
     content_crc: u32,
-    #[serde(skip)]
     has_etcd_ids: bool,
 }
 
@@ -78,7 +71,7 @@ pub(super) fn inspect(
     scratch: &Path,
     has_etcd_ids: bool,
 ) -> Outcome<Snapshot> {
-    let snapshot_bytes = std::fs::metadata(file).map_err(|e| Failure::io("measure", file, &e))?.len();
+    let file_bytes = std::fs::metadata(file).map_err(|e| Failure::io("measure", file, &e))?.len();
     let snapshot = SnapshotFile::open(file, scratch)?;
     if !args.skip_hash_check {
         snapshot.check()?;
@@ -91,31 +84,33 @@ pub(super) fn inspect(
         Ok(())
     };
     let revision = database.changes(add_to_crc).map_err(|error| refused(file, error))?;
-    let content_crc = crc.finalize();
-    let name = file.display().to_string();
+    let source = format!("{}, {}, at revision {revision}", file.display(), size(file_bytes));
+    let plan = Plan {
+        facts: vec![("snapshot".to_owned(), source)],
+        end: SourceEnd { revision, ..SourceEnd::default() },
+        highest_revision: revision,
+        ..plan_of_database(file, &database)?
+    };
     Ok(Snapshot {
-        name,
-        snapshot_bytes,
         file: file.to_owned(),
+        file_bytes,
         database,
-        revision,
-        content_crc,
+        plan,
+        content_crc: crc.finalize(),
         has_etcd_ids,
     })
 }
 
+/// Returns a plan that has only the users and the registry of etcd's database in `file`.
+pub(super) fn plan_of_database(file: &Path, database: &EtcdDatabase<File>) -> Outcome<Plan> {
+    let users = database.users().map_err(|error| refused(file, error))?;
+    let registry = database.registry().map_err(|error| refused(file, error))?;
+    Ok(Plan { users, registry, ..Plan::default() })
+}
+
 impl Source for Snapshot {
     fn plan(&self) -> Plan {
-        let Snapshot { name, snapshot_bytes, revision, .. } = self;
-        Plan {
-            facts: vec![(
-                "snapshot".to_owned(),
-                format!("{name}, {}, at revision {revision}", size(*snapshot_bytes)),
-            )],
-            end: SourceEnd { revision: *revision, ..SourceEnd::default() },
-            highest_revision: *revision,
-            losses: Vec::new(),
-        }
+        self.plan.clone()
     }
 
     fn execute(self: Box<Self>, _accepted: &Accepted, args: &cli::RestoreArgs) -> Outcome<RestoreReport> {
@@ -123,10 +118,13 @@ impl Source for Snapshot {
         if !self.has_etcd_ids {
             // The Raft term begins again, and a client that knows the cluster's id would take its members for stale.
             let index = self.database.consistent_index().map_err(|error| refused(&self.file, error))?;
-            founding.bind_to_state(&format!("snapshot-{index}-{}-{:x}", self.revision, self.content_crc));
+            let revision = self.plan.end.revision;
+            founding.bind_to_state(&format!("snapshot-{index}-{revision}-{:x}", self.content_crc));
         }
         let made = make(&self.file, &self.database, None, args, founding)?;
-        Ok(made.into_report(FactList(self.plan().facts), &self))
+        let fields =
+            json!({ "snapshot": self.file.display().to_string(), "snapshot_bytes": self.file_bytes });
+        Ok(made.into_report(FactList(self.plan.facts), &fields))
     }
 }
 

@@ -16,16 +16,16 @@ use std::path::{Path, PathBuf};
 use cairn_core::Command;
 use cairn_core::auth::{Auth, ROOT};
 use cairn_core::founders::name_of;
-use cairn_core::registry::REPLACED_FILE;
+use cairn_core::registry::{REPLACED_FILE, Registry};
 use cairn_core::replay::replay;
-use cairn_core::state::stored_auth;
+use cairn_core::state::{stored_auth, stored_registry};
 use cairn_engine::Options;
 use cairn_engine::inspect::Store;
 use cairn_engine::snapshot::{RestoreTo, Snapshot, clone_store};
 use cairn_engine::wal::{LogPart, LogSurvey};
 use cairn_mvcc::{InspectedStore, SCHEMA, SmallTree};
 use cairn_proto::membershippb::Member;
-use cairn_restore::{Accepted, BUMP_STEP, Loss, Plan, SourceEnd};
+use cairn_restore::{Accepted, BUMP_STEP, Loss, Plan, SourceEnd, users_of};
 use serde::Serialize;
 use tempfile::TempDir;
 
@@ -66,6 +66,8 @@ struct Survivor {
     members: Vec<Member>,
     #[serde(skip)]
     auth: Auth,
+    #[serde(skip)]
+    registry: Registry,
     #[serde(skip)]
     store_file: PathBuf,
     /// The entries after that store.
@@ -185,7 +187,13 @@ impl Source for Survivors {
         };
         let highest_revision =
             self.survivors.iter().map(|survivor| survivor.revision).max().unwrap_or_default();
-        Plan { facts: self.facts().0, end, highest_revision, losses }
+        let users = if self.suspended.is_empty() {
+            users_of(&newest.auth)
+        } else {
+            suspension_of(&newest.auth).result()
+        };
+        let registry = newest.registry.clone();
+        Plan { facts: self.facts().0, end, highest_revision, losses, users, registry, ..Plan::default() }
     }
 
     fn fields(&self) -> serde_json::Value {
@@ -273,6 +281,7 @@ impl Survivor {
             voters: [voters, cluster.members.voters_and_learners().0],
             members: cluster.members.iter().cloned().collect(),
             auth: stored_auth(stored.small_scan(SmallTree::Auth)?)?,
+            registry: stored_registry(&stored.small_scan(SmallTree::Meta)?)?,
             store_file: store.path().to_path_buf(),
             log,
         })
