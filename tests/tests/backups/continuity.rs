@@ -218,7 +218,10 @@ async fn a_restore_by_time_has_the_users_and_limits_of_that_time_and_etcd_starts
 
     let Some(etcd) = tools::etcd() else { return };
     let as_snapshot = "--snapshot=point.db --storage-version=3.5";
-    println!("{}", tool.ok(&format!("restore b --to={time} --accept-loss=newer-users {as_snapshot}")).await);
+    println!(
+        "{}",
+        tool.ok(&format!("restore b --to={time} --accept-loss=newer-users,saved-late {as_snapshot}")).await
+    );
     let mut theirs = Server::idle(Program::etcd(&etcd));
     let mut restore = Command::new(&etcd.etcdutl);
     restore

@@ -198,7 +198,7 @@ impl Cairnctl {
         let mut member = Server::idle(Program::cairn());
         // With a token the bump does not follow the clock.
         let token = format!("--initial-cluster-token={:x}", rand::random::<u64>());
-        let flags = format!("{flags} {token} --accept-loss=newer-users,later-writes,revocations");
+        let flags = format!("{flags} {token} --accept-loss=newer-users,later-writes,revocations,saved-late");
         let report = self.json(&format!("restore {target} {flags} {}", member_flags(&member))).await;
         member.restart().await;
         (member, report)

@@ -2,7 +2,7 @@
 //! All of a point that is not a key, and what the cluster and the target remember of a backup.
 //!
 //! Owns      changes of users between two requests of a backup, and while none runs.
-//! Holds     a point has the users of its revision, or `list` and `restore` say that it may not.
+//! Holds     a point has the users of its revision, or `list` says that it may not, and `restore` refuses.
 //! Never     needs S3.
 
 use std::fs;
@@ -44,9 +44,11 @@ async fn a_point_has_the_users_of_its_revision_or_says_that_it_may_not() {
     let in_doubt = json!([{"from_revision": missed[0], "to_revision": missed[0]}]);
     assert_eq!(tool.json("backup list b").await["lines"][0]["state_in_doubt"], in_doubt);
     assert!(tool.ok("backup list b").await.contains(&format!("may be older:\n  {0} to {0}\n", missed[0])));
-    let restored =
-        tool.run(&format!("restore b --to={} --data-dir=new --accept-loss=newer-users", missed[0])).await;
-    assert!(restored.code == 0 && restored.err.contains("does not know on which side"), "{restored:?}");
+    for made in ["--data-dir=new", "--snapshot=new"] {
+        let line = format!("restore b --to={} {made} --accept-loss=newer-users", missed[0]);
+        tool.run(&line).await.fails(1, &["does not know on which side", "--accept-loss saved-late"]);
+        assert!(!tool.path("new").exists());
+    }
 }
 
 #[tokio::test]

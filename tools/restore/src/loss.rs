@@ -64,6 +64,8 @@ pub enum Loss {
     DamagedRevocations {
         is_auth_enabled: bool,
     },
+    /// Leases, users, roles or limits have changed around the point, and the backup does not know on which side.
+    SavedLate,
     /// No store is intact, so only the newest value of each key is left.
     History,
     /// The new cluster would have the CA of members that still run.
@@ -109,12 +111,13 @@ pub enum LossName {
     NewerUsers,
     OlderUsers,
     Revocations,
+    SavedLate,
     History,
     RunningSource,
 }
 
 impl LossName {
-    pub const ALL: [LossName; 9] = [
+    pub const ALL: [LossName; 10] = [
         LossName::MissingVoters,
         LossName::LaterWrites,
         LossName::OldStore,
@@ -122,6 +125,7 @@ impl LossName {
         LossName::OlderUsers,
         LossName::NewerUsers,
         LossName::Revocations,
+        LossName::SavedLate,
         LossName::History,
         LossName::RunningSource,
     ];
@@ -135,6 +139,7 @@ impl LossName {
             LossName::NewerUsers => "newer-users",
             LossName::OlderUsers => "older-users",
             LossName::Revocations => "revocations",
+            LossName::SavedLate => "saved-late",
             LossName::History => "history",
             LossName::RunningSource => "running-source",
         }
@@ -168,6 +173,7 @@ impl Loss {
             Loss::NewerUsers { .. } | Loss::OtherUsers { .. } => LossName::NewerUsers,
             Loss::OlderUsers { .. } => LossName::OlderUsers,
             Loss::UnreadRevocations | Loss::DamagedRevocations { .. } => LossName::Revocations,
+            Loss::SavedLate => LossName::SavedLate,
             Loss::History => LossName::History,
             Loss::RunningSource { .. } => LossName::RunningSource,
         }
@@ -209,6 +215,9 @@ impl Loss {
             Loss::UnreadRevocations => {
                 "To avoid that, restore from the newest timeline, with the identities of all its objects. A \
                  timeline of an unrelated cluster does not matter."
+            }
+            Loss::SavedLate => {
+                "To avoid that, give --to a revision that `cairnctl backup list` does not report as saved late."
             }
             Loss::DamagedRevocations { .. } | Loss::History => {
                 "To avoid that, add the directory of an intact member, or restore a backup."
@@ -295,6 +304,11 @@ impl fmt::Display for Loss {
             Loss::DamagedRevocations { is_auth_enabled: false } => {
                 write!(f, "authentication is off here, and a damaged entry may have turned it on.")
             }
+            Loss::SavedLate => write!(
+                f,
+                "leases, users, roles or limits may have changed around this point, and the backup\n\
+                 does not know on which side. It has them as they were before."
+            ),
             Loss::History => write!(f, "no store is intact, so only the newest value of each key is kept."),
             Loss::RunningSource { peer_urls } => write!(
                 f,

@@ -30,6 +30,9 @@ pub async fn plan_point(reader: &BackupReader, point: &RestorePoint) -> Result<P
     if trust.has_unread_objects {
         losses.push(Loss::UnreadRevocations);
     }
+    if point.is_in_doubt {
+        losses.push(Loss::SavedLate);
+    }
     let cluster_id = reader.line.cluster_id;
     // It counts even if it is the point, because no store of another cluster is then taken for the newest state.
     let at_end = LaterUsers {

@@ -27,7 +27,6 @@ use sha2::{Digest as _, Sha256};
 use std::{
     collections::{BTreeMap, BTreeSet},
     num::NonZeroU64,
-    sync::LazyLock,
 };
 use tokio::{sync::mpsc, task::spawn_blocking};
 
@@ -53,26 +52,6 @@ pub struct RebuiltPoint {
     pub digest: String,
     /// The timeline has the files of a CA.
     pub has_authority: bool,
-    may_lack_revocations: bool,
-}
-
-const STATE_IN_DOUBT: &str = "Warning: leases, users, roles or limits may have changed around this point, and\n\
-                              the backup does not know on which side. It restores them as they were before.";
-const TRUST_IN_DOUBT: &str = "Warning: the target has later changes that cannot be read or are in another line.\n\
-                              A certificate that they revoke is valid again, and so is a CA that they rotate\n\
-                              out: check `cairnctl certificate list`.";
-static BOTH_IN_DOUBT: LazyLock<String> = LazyLock::new(|| format!("{STATE_IN_DOUBT}\n{TRUST_IN_DOUBT}"));
-
-impl RebuiltPoint {
-    /// Returns what an operator must hear about this point.
-    pub fn warning(&self) -> Option<&'static str> {
-        match (self.is_in_doubt, self.may_lack_revocations) {
-            (false, false) => None,
-            (true, false) => Some(STATE_IN_DOUBT),
-            (false, true) => Some(TRUST_IN_DOUBT),
-            (true, true) => Some(&BOTH_IN_DOUBT),
-        }
-    }
 }
 
 /// Returns whole steps that take `revision` at least half a step beyond all that the target knows. A cluster from an
@@ -134,7 +113,6 @@ pub async fn rebuild(
         is_in_doubt: point.is_in_doubt,
         digest: format!("{:x}", Sha256::digest(state)),
         has_authority: trust.authority.is_some(),
-        may_lack_revocations: trust.is_in_doubt,
     })
 }
 

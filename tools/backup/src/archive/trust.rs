@@ -33,8 +33,6 @@ pub(super) struct RestoredTrust {
     pub newest_users: Option<Bytes>,
     /// The target has later objects that were not read.
     pub has_unread_objects: bool,
-    /// They may have revoked a certificate.
-    pub is_in_doubt: bool,
 }
 
 impl RestoredTrust {
@@ -42,14 +40,14 @@ impl RestoredTrust {
         let mut newest_registry = None;
         let mut newest_users = None;
         let mut newest_authority = None;
-        let mut is_in_doubt = reader.has_later_line || !reaches_end(reader);
+        let mut has_unread_objects = reader.has_later_line || !reaches_end(reader);
         let mut objects = pin!(reader.read_each(later_objects(reader, point)));
         while let Some((id, result)) = objects.next().await {
             let content = match result {
                 Ok((_, content)) => content,
                 Err(ReadError::Other(error)) => return Err(error),
                 Err(_) => {
-                    is_in_doubt |= newest_registry.is_none();
+                    has_unread_objects |= newest_registry.is_none();
                     continue;
                 }
             };
@@ -75,8 +73,7 @@ impl RestoredTrust {
             is_newer: registry != of_point,
             authority: newest_authority.or_else(|| point.authority.clone()),
             newest_users,
-            has_unread_objects: is_in_doubt,
-            is_in_doubt: registry.authority.is_some() && is_in_doubt,
+            has_unread_objects,
             registry,
         })
     }

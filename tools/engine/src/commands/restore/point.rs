@@ -91,7 +91,6 @@ impl PointSource {
         };
         let mut report = describe(&point);
         report.warnings.extend(reader.warnings());
-        report.warnings.extend(point.warning().filter(|_| point.is_in_doubt).map(str::to_owned));
         Ok((made, report))
     }
 }
