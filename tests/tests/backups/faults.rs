@@ -150,7 +150,7 @@ async fn an_older_base_takes_the_place_of_a_faulty_one() {
     let end = in_a_copy(&tool, ".end");
     fs::write(end.with_file_name("000002.part"), "").expect("it is ours");
     let verified = tool.run("backup verify damaged").await;
-    verified.fails(7, &["000002.part is truncated", "Other objects took its place"]);
+    verified.fails(7, &["000002.part is truncated", "The point was read without it"]);
     assert_eq!(verified.out, sound);
     assert_eq!(restored_values(&tool, "damaged", "").await, ["compacted"]);
 }

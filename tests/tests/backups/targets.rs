@@ -98,6 +98,28 @@ async fn no_restore_passes_over_a_snapshot_with_another_name_or_of_another_clust
 }
 
 #[tokio::test]
+async fn verify_takes_the_snapshots_of_its_cluster_and_fails_if_their_schedule_has_stopped() {
+    let member = Server::start(Program::cairn()).await;
+    let mut tool = Cairnctl::new([&member]);
+    tool.ok("backup b").await;
+    let (restored, _) = tool.restore("b", "").await;
+    tool.aim_at([&restored]);
+    tool.put("k saved").await;
+    let saved = tool.json("backup b").await["file"].as_str().expect("a file").to_owned();
+    assert!(tool.ok("backup verify b").await.contains("as in the cluster"));
+    tool.run("backup verify b --offline").await.fails(128, &["several clusters"]);
+
+    tool.put("k later").await;
+    tool.run("backup verify b").await.fails(8, &["lacks the writes after", "no running schedule"]);
+    assert_eq!(tool.json(&format!("backup verify {saved}")).await["missing_revisions"], 1);
+    // With this predecessor, the next snapshot is due only in years.
+    let time_at = saved.find('T').expect("the name has a time");
+    let earlier = format!("{}20200101{}", &saved[..time_at - "20200101".len()], &saved[time_at..]);
+    fs::copy(tool.path(&saved), tool.path(&earlier)).expect("it is ours");
+    assert_eq!(tool.json("backup verify b").await["missing_revisions"], 1);
+}
+
+#[tokio::test]
 async fn a_huge_file_in_the_place_of_an_object_is_named_and_not_read() {
     let member = Server::start(Program::cairn()).await;
     let tool = Cairnctl::new([&member]);

@@ -242,7 +242,10 @@ impl BackupReader {
 
     /// After a success, returns a warning for each faulty object.
     pub fn warnings(&self) -> Vec<String> {
-        self.faults().iter().map(|fault| format!("Warning: {fault}. Other objects took its place.")).collect()
+        self.faults()
+            .iter()
+            .map(|fault| format!("Warning: {fault}. The point was read without it."))
+            .collect()
     }
 
     /// Returns a sentence for each object with a fault.

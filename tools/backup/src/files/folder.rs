@@ -16,6 +16,10 @@ const NAMES: [&str; 2] = [
 ];
 const CLUSTER_BYTES: usize = "cairn-################".len();
 const TIME_END: usize = NAMES[0].len() - ".db".len();
+/// A restart of a schedule shortens one interval, so the longest of this many counts.
+const INTERVALS_COMPARED: usize = 3;
+/// A schedule has stopped if it has saved nothing for this many intervals.
+const INTERVALS_MISSED_MAX: i64 = 2;
 /// The note that holds a backup has its name and this ending.
 pub const HOLD_ENDING: &str = ".held";
 
@@ -51,6 +55,15 @@ pub fn name(cluster: ClusterHistory) -> String {
 pub(crate) fn saved_ms(name: &str) -> Option<i64> {
     let time = name.get(CLUSTER_BYTES + 1..TIME_END)?;
     time.parse().ok().map(jiff::Timestamp::as_millisecond)
+}
+
+/// Returns whether the times of a cluster's backups show a schedule that still runs. A single backup shows none.
+pub fn is_on_schedule(backups: &[BackupFile], cluster: u64, now_ms: i64) -> bool {
+    let own = backups.iter().filter(|backup| cluster_id(&backup.name) == Some(cluster));
+    let mut times = Vec::from_iter(own.filter_map(|backup| saved_ms(&backup.name)));
+    times.sort_unstable_by(|one, other| other.cmp(one));
+    let interval_ms = times.windows(2).take(INTERVALS_COMPARED).map(|pair| pair[0] - pair[1]).max();
+    interval_ms.is_some_and(|interval_ms| now_ms - times[0] <= INTERVALS_MISSED_MAX * interval_ms)
 }
 
 /// Returns the cluster id in the name of a backup.
@@ -113,6 +126,23 @@ pub(crate) fn list_others(dir: &Path) -> Vec<BackupFile> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_schedule_has_stopped_after_two_of_its_intervals() {
+        let runs_at = |times: &[&str], now: &str| {
+            let backup = |time: &&str| BackupFile {
+                name: format!("cairn-0000000000000001-20270101T{time}00.000Z.db"),
+                created_at: SystemTime::UNIX_EPOCH,
+                bytes: 0,
+                held: false,
+            };
+            let now_ms = saved_ms(&backup(&now).name).expect("a time");
+            is_on_schedule(&Vec::from_iter(times.iter().map(backup)), 1, now_ms)
+        };
+        assert!(runs_at(&["0100", "0200"], "0400") && !runs_at(&["0100", "0200"], "0401"));
+        assert!(runs_at(&["0100", "0200", "0201"], "0300"), "it was restarted");
+        assert!(!runs_at(&["0100"], "0101"));
+    }
 
     #[test]
     fn a_backup_replaces_only_those_of_its_history_and_those_without_one() {

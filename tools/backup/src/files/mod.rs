@@ -40,9 +40,11 @@ pub enum BackupSource {
 }
 
 impl BackupSource {
+    /// In a folder, only the snapshots of the cluster `preferred` count, if it has any.
+    ///
     /// # Errors
-    /// If a folder has snapshots of several clusters.
-    pub fn detect(address: &Path) -> Result<BackupSource> {
+    /// If those of several clusters are left.
+    pub fn detect(address: &Path, preferred: Option<u64>) -> Result<BackupSource> {
         if address.is_file() {
             return Ok(BackupSource::File(address.to_owned()));
         }
@@ -50,6 +52,10 @@ impl BackupSource {
             return Ok(BackupSource::Continuous);
         }
         let mut snapshots = folder::list(address).unwrap_or_default();
+        let is_preferred = |snapshot: &folder::BackupFile| folder::cluster_id(&snapshot.name) == preferred;
+        if snapshots.iter().any(is_preferred) {
+            snapshots.retain(is_preferred);
+        }
         // A copy of the folder has other times, but the same names.
         snapshots.sort_by(|one, other| one.name.cmp(&other.name));
         let Some(newest) = snapshots.pop() else { return Ok(BackupSource::Unknown) };

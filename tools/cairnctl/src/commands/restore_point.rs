@@ -74,7 +74,7 @@ async fn run(mut call: Invocation) -> Outcome {
     let [address] = <[String; 1]>::try_from(std::mem::take(&mut call.arguments))
         .map_err(|_| Failure::arguments("restore needs one argument: the place of the backup"))?;
     let is_json = EventReporter::new(&call.values)?.json;
-    if let Some(file) = BackupSource::detect(Path::new(&address))?.file() {
+    if let Some(file) = BackupSource::detect(Path::new(&address), None)?.file() {
         refuse_flags(&call.values, file, &["to", "snapshot", "storage-version", "line", "identity-file"])?;
     }
     let goal = moment::of_flag(&call.values, "to")?;

@@ -27,9 +27,9 @@ pub(crate) const READ_FLAGS: &[FlagSpec] = &[
 ];
 
 /// Returns the file that an address stands for, or `None` if it stands for a continuous backup. In a folder that is
-/// the newest snapshot, and standard error names it.
-pub(crate) fn file_of(address: &str) -> Outcome<Option<PathBuf>> {
-    let source = BackupSource::detect(Path::new(address))?;
+/// the newest snapshot, preferably of the cluster with this id. Standard error names it.
+pub(crate) fn file_of(address: &str, cluster_id: Option<u64>) -> Outcome<Option<PathBuf>> {
+    let source = BackupSource::detect(Path::new(address), cluster_id)?;
     for note in source.notes() {
         eprintln!("{note}");
     }

@@ -6,7 +6,8 @@
 //!           store has the cluster's `HashKV`. It also has the cluster's users, roles, limits and leases, unless those
 //!           have changed since the point. Without `--to`, the point has all that the cluster had when the command
 //!           began, and each earlier point that retention keeps has intact objects; without `--line`, in all
-//!           timelines. The other snapshots in a directory are intact too, and none is held.
+//!           timelines. The other snapshots in a directory are intact too, and none is held. If the newest lacks writes,
+//!           the next is not overdue.
 //! Never     leaves its store behind, unless it is killed.
 
 use super::source::{file_of, open_reader, refuse_flags, warn_of_faults};
@@ -79,6 +80,8 @@ struct Defects {
     /// The ranges of revisions that cannot be restored.
     gaps: usize,
     is_behind: bool,
+    /// The revisions of the cluster beyond the backup. A snapshot may lack some without being behind its schedule.
+    missing_revisions: i64,
     has_held_snapshot: bool,
 }
 
@@ -145,9 +148,31 @@ async fn verify_at(
         Some(call.client().await.map_err(|failure| failure.and_line(advice))?)
     };
     let mut defects = Defects::default();
-    if let Some(file) = file_of(address)? {
+    let now = match &client {
+        Some(client) => Some(client.now().await?),
+        None => None,
+    };
+    if let Some(file) = file_of(address, now.as_ref().map(|now| now.cluster_id))? {
         refuse_flags(&call.values, &file, &["to", "line", "identity-file"])?;
+        let now_ms = jiff::Timestamp::now().as_millisecond();
+        // A file that the operator has named has no schedule.
+        let snapshots = folder::list(Path::new(address)).ok();
         let verification = verify_file(&file, client.as_ref(), work_dir).await?;
+        if let Some(now) = now.filter(|now| now.revision > verification.revision) {
+            eprintln!(
+                "The snapshot lacks the writes after revision {}, up to {}.",
+                verification.revision, now.revision
+            );
+            defects.missing_revisions = now.revision - verification.revision;
+            defects.is_behind =
+                snapshots.is_some_and(|all| !folder::is_on_schedule(&all, now.cluster_id, now_ms));
+        }
+        if defects.is_behind {
+            eprintln!(
+                "Warning: the backup is behind: the times of the snapshots show no running schedule.\n\
+                 To verify only what it has, name the file."
+            );
+        }
         check_snapshots(address, Some(&file), work_dir, &mut defects);
         return Ok((verification, defects));
     }
@@ -177,6 +202,7 @@ async fn verify_at(
             present.revision, verification.revision
         );
         defects.is_behind = true;
+        defects.missing_revisions = (present.revision - verification.revision).max(0);
     }
     if goal.is_none() {
         defects.add(&scrub_line(&reader, Some(&route)).await?);
@@ -326,6 +352,7 @@ fn report_result(
         .field("faulty_objects", defects.faulty_objects)
         .field("gaps", defects.gaps)
         .field("is_behind", defects.is_behind)
+        .field("missing_revisions", defects.missing_revisions)
         .optional("has_authority", has_authority)
         .field("changed_since", &state.changed_since);
     report.event(event, fields, &sentence)?;

@@ -74,7 +74,7 @@ impl UndoPlan {
     ) -> Outcome<UndoPlan> {
         let (to, old) = match (values.explicit("from"), to) {
             (Some(address), _) => {
-                let (to, old) = match file_of(&address)? {
+                let (to, old) = match file_of(&address, None)? {
                     Some(file) => read_file(values, &file, &keys, to)?,
                     None => read_backup(client, values, &address, &keys, to).await?,
                 };

@@ -143,7 +143,7 @@ fn inspect(
         }
     };
     let path = member.file.as_path();
-    let backup = BackupSource::detect(path).map_err(Failure::Backup)?;
+    let backup = BackupSource::detect(path, None).map_err(Failure::Backup)?;
     let source: Box<dyn Source> = match backup.file() {
         Some(file) if format_of(file)? == FileFormat::Backup => Box::new(backup_file::inspect(file)?),
         None if backup == BackupSource::Continuous => Box::new(point::inspect(path, options)?),
