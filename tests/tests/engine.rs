@@ -409,7 +409,10 @@ async fn a_daemon_starts_on_a_store_that_was_loaded_anew() {
             "defrag" => engine(&["defrag", text(&dir), text(&data)], 0),
             _ => {
                 let urls = format!("--initial-advertise-peer-urls={peer}");
-                engine(&["import", text(&lines), text(&data), &urls], 0)
+                engine(
+                    &["import", text(&lines), text(&data), &urls, "--initial-cluster-token=etcd-cluster"],
+                    0,
+                )
             }
         };
         client = start_on(&mut server, &data).await;

@@ -336,9 +336,13 @@ pub(crate) struct ImportArgs {
     )]
     pub peer_urls: String,
 
-    /// The cluster token that the member will be started with
-    #[arg(long = "initial-cluster-token", value_name = "TOKEN", default_value = "etcd-cluster")]
-    pub cluster_token: String,
+    /// The token from which the member ID and the cluster ID derive [default: random]
+    #[arg(long = "initial-cluster-token", value_name = "TOKEN")]
+    pub cluster_token: Option<String>,
+
+    /// Accept these losses, by the names that a refusal has printed
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    pub accept_loss: Vec<String>,
 }
 
 #[derive(Args, Debug)]

@@ -111,8 +111,7 @@ fn command(command: &Command, output: &mut Output) -> Outcome {
 }
 
 fn restore(args: &cli::RestoreCommandArgs, output: &mut Output) -> Outcome {
-    let accepted = args.accept_loss.iter().map(|name| name.parse()).collect::<Result<_, _>>();
-    let accepted = accepted.map_err(Failure::Usage)?;
+    let accepted = commands::restore::loss_names(&args.accept_loss)?;
     let request = RestoreRequest { accepted, ..RestoreRequest::of_backup(args.member.clone()) };
     commands::restore::restore(request)?.print(output)?;
     Ok(Soundness::Sound)

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Each loss that a restore can know of, its name for `--accept-loss`, and the way to avoid it.
 
+use cairn_common::text::counted;
 use serde::{Deserialize, Serialize};
 use std::{fmt, str::FromStr};
 
@@ -66,6 +67,14 @@ pub enum Loss {
     },
     /// Leases, users, roles or limits have changed around the point, and the backup does not know on which side.
     SavedLate,
+    /// Keys of an export name leases that it lacks.
+    EndedLeases {
+        keys: u64,
+    },
+    /// The exported store had these kinds of records, which no export has.
+    Omitted {
+        records: Vec<String>,
+    },
     /// No store is intact, so only the newest value of each key is left.
     History,
     /// The new cluster would have the CA of members that still run.
@@ -112,12 +121,14 @@ pub enum LossName {
     OlderUsers,
     Revocations,
     SavedLate,
+    Leases,
+    Settings,
     History,
     RunningSource,
 }
 
 impl LossName {
-    pub const ALL: [LossName; 10] = [
+    pub const ALL: [LossName; 12] = [
         LossName::MissingVoters,
         LossName::LaterWrites,
         LossName::OldStore,
@@ -126,6 +137,8 @@ impl LossName {
         LossName::NewerUsers,
         LossName::Revocations,
         LossName::SavedLate,
+        LossName::Leases,
+        LossName::Settings,
         LossName::History,
         LossName::RunningSource,
     ];
@@ -140,6 +153,8 @@ impl LossName {
             LossName::OlderUsers => "older-users",
             LossName::Revocations => "revocations",
             LossName::SavedLate => "saved-late",
+            LossName::Leases => "leases",
+            LossName::Settings => "settings",
             LossName::History => "history",
             LossName::RunningSource => "running-source",
         }
@@ -174,6 +189,8 @@ impl Loss {
             Loss::OlderUsers { .. } => LossName::OlderUsers,
             Loss::UnreadRevocations | Loss::DamagedRevocations { .. } => LossName::Revocations,
             Loss::SavedLate => LossName::SavedLate,
+            Loss::EndedLeases { .. } => LossName::Leases,
+            Loss::Omitted { .. } => LossName::Settings,
             Loss::History => LossName::History,
             Loss::RunningSource { .. } => LossName::RunningSource,
         }
@@ -219,6 +236,10 @@ impl Loss {
             Loss::SavedLate => {
                 "To avoid that, give --to a revision that `cairnctl backup list` does not report as saved late."
             }
+            Loss::EndedLeases { .. } => {
+                "To avoid that, remove those keys from the export, or add their leases."
+            }
+            Loss::Omitted { .. } => "To keep them, restore a backup or a snapshot instead.",
             Loss::DamagedRevocations { .. } | Loss::History => {
                 "To avoid that, add the directory of an intact member, or restore a backup."
             }
@@ -309,6 +330,16 @@ impl fmt::Display for Loss {
                 "leases, users, roles or limits may have changed around this point, and the backup\n\
                  does not know on which side. It has them as they were before."
             ),
+            Loss::EndedLeases { keys } => {
+                write!(
+                    f,
+                    "the export lacks the lease of {}, which would never expire.",
+                    counted(*keys, "key")
+                )
+            }
+            Loss::Omitted { records } => {
+                write!(f, "the export lacks these of its store: {}.", records.join(", "))
+            }
             Loss::History => write!(f, "no store is intact, so only the newest value of each key is kept."),
             Loss::RunningSource { peer_urls } => write!(
                 f,

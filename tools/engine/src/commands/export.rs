@@ -14,7 +14,7 @@ use std::path::Path;
 
 use cairn_core::lessor::StoredLease;
 use cairn_core::mirror::HALF_COPIED;
-use cairn_core::state::{ClusterView, stored_auth, stored_lease, stored_limits};
+use cairn_core::state::{ClusterView, stored_auth, stored_lease, stored_limits, stored_registry};
 use cairn_mvcc::{InspectedStore, Revision, SmallTree};
 use serde::{Deserialize, Serialize};
 
@@ -51,6 +51,8 @@ struct HeadLine {
     head: ExportHeader,
     #[serde(skip_serializing_if = "Option::is_none")]
     auth: Option<AuthJson>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    omitted: Vec<&'static str>,
 }
 
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
@@ -149,8 +151,12 @@ fn lines(
                 // Everything is read before the first line, because a step that is overtaken runs again.
                 let auth = AuthJson::from_auth(&stored_auth(stored.small_scan(SmallTree::Auth)?)?);
                 let leases = leases(stored)?;
+                let omitted = omitted_records(stored)?;
+                if !omitted.is_empty() {
+                    eprintln!("engine: the export lacks these of the store: {}", omitted.join(", "));
+                }
                 summary = auth.as_ref().map(AuthJson::summary).unwrap_or_default();
-                line(&json(&HeadLine { head: begun, auth }))?;
+                line(&json(&HeadLine { head: begun, auth, omitted }))?;
                 leases.iter().try_for_each(|lease| line(&json(lease)))?;
                 end.leases = leases.len() as u64;
                 *head.insert(begun)
@@ -189,12 +195,21 @@ fn begin(args: &cli::ExportArgs, stored: &InspectedStore) -> Result<ExportHeader
     }
     let revision = args.at.unwrap_or(stored.revision());
     readable(stored, revision)?;
-    if !stored_limits(&stored.small_scan(SmallTree::Meta)?)?.is_empty() {
-        eprintln!("engine: an export has no limits: set them again after an import");
-    }
     // An export of one revision holds no older state, so it counts as compacted up to that revision.
     let compact_revision = if args.history { stored.compact_revision() } else { revision };
     Ok(ExportHeader { cairn_export: FORMAT, history: args.history, revision, compact_revision })
+}
+
+/// Names the kinds of records that the store has, and for which an export has no lines.
+fn omitted_records(stored: &InspectedStore) -> Result<Vec<&'static str>, StepError> {
+    let records = stored.small_scan(SmallTree::Meta)?;
+    let registry = stored_registry(&records)?;
+    let kinds = [
+        ("limits", !stored_limits(&records)?.is_empty()),
+        ("cluster settings", !registry.settings.is_empty()),
+        ("records of certificates and their revocations", registry.authority.is_some()),
+    ];
+    Ok(kinds.into_iter().filter(|(_, is_stored)| *is_stored).map(|(kind, _)| kind).collect())
 }
 
 fn leases(stored: &InspectedStore) -> Result<Vec<LeaseLine>, StepError> {

@@ -7,7 +7,8 @@
 //! Owns      the lines as they are read, and the new member: a cluster of one, like one that starts on an empty
 //!           directory.
 //! Holds     1. revisions, versions, leases, users and roles are those of the export;
-//!           2. an incomplete export makes no member.
+//!           2. an incomplete export makes no member, and neither does one with a loss that was not accepted. The
+//!              export may come through a pipe, so its plan is known only after its last line.
 //! Never     skips a line that it does not understand.
 
 use cairn_common::syntax::decoding_reader;
@@ -23,10 +24,12 @@ use cairn_core::state::lease_entry;
 use cairn_engine::Db;
 use cairn_engine::inspect::Store;
 use cairn_mvcc::{KvRef, LoadError, Loader, Revision, SCHEMA, SmallTree, StoredChange};
+use cairn_restore::{Loss, Plan};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
 use super::export::{EndLine, ExportHeader, ExportTotals, FORMAT, LeaseLine};
+use super::restore::loss_names;
 use super::users::{AuthJson, AuthSummary};
 use super::{CheckpointReport, vfs};
 use crate::bytes::unbase64;
@@ -82,10 +85,19 @@ struct Importer {
     waiting: Vec<OwnedChange>,
     waiting_bytes: usize,
     read: ExportTotals,
-    without_lease: u64,
+    /// The keys whose last change names a lease that the export lacks.
+    without_lease: BTreeSet<Vec<u8>>,
+}
+
+/// The first line of an export.
+struct FirstLine {
+    head: ExportHeader,
+    auth: Option<AuthJson>,
+    omitted: Vec<String>,
 }
 
 pub(crate) fn run(args: &cli::ImportArgs, output: &mut Output) -> Outcome {
+    let accepted = loss_names(&args.accept_loss)?;
     let stdin = args.file == Path::new("-");
     let input: Box<dyn Read> = if stdin {
         Box::new(std::io::stdin().lock())
@@ -97,14 +109,16 @@ pub(crate) fn run(args: &cli::ImportArgs, output: &mut Output) -> Outcome {
     let input = BufReader::with_capacity(1 << 16, decoded);
     let total = if stdin { 0 } else { std::fs::metadata(&args.file).map_or(0, |metadata| metadata.len()) };
     let mut lines = LineReader { input, line: 0, text: String::new(), name: args.file.display().to_string() };
-    let (head, auth) = lines.head()?;
+    let FirstLine { head, auth, omitted } = lines.head()?;
     let summary = auth.as_ref().map(AuthJson::summary).unwrap_or_default();
     let auth =
         auth.map(AuthJson::into_records).transpose().map_err(|e| lines.wrong(&format!("auth: {e}")))?;
     let target = NewDataDir::begin(&args.dir)?;
     let install = target::install()?;
     let urls: Vec<String> = args.peer_urls.split(',').map(str::to_owned).collect();
-    let member_id = first_log(&target.log(), target::wal_options(0)?, &urls, &args.cluster_token, install)
+    // The Raft term begins again, so the clients of the exported cluster must not take this one for theirs.
+    let token = args.cluster_token.clone().unwrap_or(format!("cairn-{:016x}", target::random()?));
+    let member_id = first_log(&target.log(), target::wal_options(0)?, &urls, &token, install)
         .map_err(|e| Failure::Unable(e.to_string()))?;
     let db = Db::create(target.store(), SCHEMA, install, target::store_options())?;
     let mut import = Importer {
@@ -115,12 +129,21 @@ pub(crate) fn run(args: &cli::ImportArgs, output: &mut Output) -> Outcome {
         waiting: Vec::new(),
         waiting_bytes: 0,
         read: ExportTotals::default(),
-        without_lease: 0,
+        without_lease: BTreeSet::new(),
     };
     import.loader.small_put(SmallTree::Auth, auth.unwrap_or_default()).map_err(|e| lines.refused(e))?;
     import.all(&mut lines, total)?;
     let Importer { loader, read, without_lease, .. } = import;
     loader.finish(head.revision).map_err(|e| lines.refused(e))?;
+    let without_lease = without_lease.len() as u64;
+    let mut plan = Plan::default();
+    if without_lease > 0 {
+        plan.losses.push(Loss::EndedLeases { keys: without_lease });
+    }
+    if !omitted.is_empty() {
+        plan.losses.push(Loss::Omitted { records: omitted });
+    }
+    plan.accept(&accepted, &target::own_command()).map_err(Failure::Refused)?;
     load::finish(&db)?;
     drop(db);
     let made = Store::open(&vfs(), target.store(), SCHEMA)?;
@@ -207,7 +230,9 @@ impl Importer {
         let mut change = lines.change(line)?;
         if change.lease != 0 && !self.leases.contains(&change.lease) {
             change.lease = 0;
-            self.without_lease += 1;
+            self.without_lease.insert(change.key.clone());
+        } else {
+            self.without_lease.remove(&change.key);
         }
         self.waiting_bytes += change.key.len() + change.value.len();
         self.waiting.push(change);
@@ -241,9 +266,10 @@ struct LineReader {
 
 impl LineReader {
     /// Reads the first line.
-    fn head(&mut self) -> Outcome<(ExportHeader, Option<AuthJson>)> {
+    fn head(&mut self) -> Outcome<FirstLine> {
         let mut line = self.next()?.ok_or_else(|| self.wrong("it is empty"))?;
         let auth = line.remove("auth");
+        let omitted = line.remove("omitted");
         let head: ExportHeader = serde_json::from_value(Value::Object(line))
             .map_err(|e| self.wrong(&format!("an export begins with its revision: this is none ({e})")))?;
         if head.cairn_export != FORMAT {
@@ -254,7 +280,10 @@ impl LineReader {
             )));
         }
         let auth = serde_json::from_value(auth.unwrap_or_default());
-        Ok((head, auth.map_err(|e| self.wrong(&format!("auth: {e}")))?))
+        let auth = auth.map_err(|e| self.wrong(&format!("auth: {e}")))?;
+        let omitted = omitted.map(serde_json::from_value).transpose();
+        let omitted = omitted.map_err(|e| self.wrong(&format!("omitted: {e}")))?;
+        Ok(FirstLine { head, auth, omitted: omitted.unwrap_or_default() })
     }
 
     /// Returns the next line as an object.

@@ -9,6 +9,9 @@ use expect_test::expect_file;
 
 use crate::world::{World, engine, json, state_of};
 
+const LEASES: &str = "--accept-loss=leases";
+const TOKEN: &str = "--initial-cluster-token=etcd-cluster";
+
 /// Removes the sample's lease from the lines of an export. The sample never grants it, so an import drops it.
 fn without_lease(text: &str) -> String {
     text.replace("\"lease\":42", "\"lease\":0")
@@ -37,9 +40,9 @@ fn an_export_and_what_is_made_of_it_are_as_people_read_them() {
     let mut text = String::new();
     for args in [
         &["export", "store", "keys"][..],
-        &["import", "keys", "copy"],
+        &["import", "keys", "copy", LEASES, TOKEN],
         &["export", "store", "all", "--history"],
-        &["import", "all", "whole"],
+        &["import", "all", "whole", LEASES, TOKEN],
         &["export", "store", "old", "--at", "300"],
         &["export", "store", "never", "--at", "100"],
         &["export", "store", "keys"],
@@ -68,7 +71,7 @@ fn keys_come_back_with_all_that_they_had() {
         let original = export("store", at);
         fs::write(dir.join("lines"), &original).expect("writes");
         let copy = if at.is_empty() { "now" } else { "then" };
-        let figures = &json(&engine(dir, &["import", "--json", "lines", copy]).with(0))[0];
+        let figures = &json(&engine(dir, &["import", "--json", "lines", copy, LEASES]).with(0))[0];
         assert_eq!(figures["keys_without_their_lease"], u64::from(at.is_empty()), "{figures}");
         assert_eq!(export(copy, &[]), without_lease(&original), "{at:?}");
         let check = &json(&engine(dir, &["check", "--deep", "--json", copy]).with(0))[0];
@@ -104,7 +107,7 @@ fn a_history_comes_back_whole() {
     let original = export("store");
     assert!(original.contains("\"revision\":\"1356.0\",\"change\":\"delete\""), "the delete is part of it");
     fs::write(dir.join("lines"), &original).expect("writes");
-    engine(dir, &["import", "lines", "copy"]).with(0);
+    engine(dir, &["import", "lines", "copy", LEASES]).with(0);
     assert_eq!(export("copy"), without_lease(&original));
     engine(dir, &["check", "--deep", "copy"]).with(0);
     for at in ["1356", "1380", "1456"] {
@@ -216,6 +219,24 @@ fn what_is_no_export_makes_no_member() {
     }
     let ran = engine(dir, &["export", "store", "no/such/dir"]);
     assert_eq!(ran.code, 2, "{}", ran.err);
+}
+
+#[test]
+fn an_import_makes_nothing_until_each_loss_is_accepted_and_has_ids_of_its_own() {
+    let temp = World::sample().stop();
+    let dir = temp.path();
+    let export = engine(dir, &["export", "store"]).with(0);
+    fs::write(dir.join("lines"), export.replacen('{', r#"{"omitted":["limits"],"#, 1)).expect("writes");
+    for (flags, open) in [(&[][..], "leases,settings"), (&[LEASES], "settings")] {
+        let ran = engine(dir, &[&["import", "lines", "made"], flags].concat());
+        assert!(ran.code == 2 && ran.err.ends_with(&format!(" --accept-loss {open}\n")), "{}", ran.err);
+        assert!(!dir.join("made").exists());
+    }
+    let [one, other] = ["one", "other"].map(|to| {
+        let report = engine(dir, &["import", "--json", "lines", to, "--accept-loss=leases,settings"]).with(0);
+        json(&report)[0]["member_id"].clone()
+    });
+    assert_ne!(one, other);
 }
 
 #[test]

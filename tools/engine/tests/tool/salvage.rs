@@ -84,6 +84,16 @@ fn the_wal_of_another_store_is_refused() {
 }
 
 #[test]
+fn the_store_of_a_replaced_cluster_counts_as_a_loss() {
+    let temp = settled();
+    let store = temp.path().join("store/member");
+    assert!(store.join("engine.db").exists());
+    std::fs::write(store.join("replaced"), "").expect("writes");
+    let ran = engine(temp.path(), &["surgery", "salvage", "--i-accept-data-loss", "store", "new", "--json"]);
+    assert_eq!(json(&ran.with(1))[0]["may_be_behind"], true);
+}
+
+#[test]
 fn a_data_directory_in_place_of_the_wal_directory_is_refused() {
     let temp = settled();
     let ran = engine(

@@ -92,6 +92,10 @@ impl RestoreRequest {
     }
 }
 
+pub(crate) fn loss_names(words: &[String]) -> Outcome<Vec<LossName>> {
+    words.iter().map(|word| word.parse().map_err(Failure::Usage)).collect()
+}
+
 pub(crate) fn restore(request: RestoreRequest) -> Outcome<RestoreReport> {
     // A continuous backup needs a runtime, and the caller may be within one of its own.
     let ended = std::thread::scope(|scope| scope.spawn(|| run_steps(request)).join());

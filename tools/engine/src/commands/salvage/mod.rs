@@ -18,6 +18,7 @@ use std::path::Path;
 use cairn_core::Command;
 use cairn_core::founders::name_of;
 use cairn_core::lessor::StoredLease;
+use cairn_core::registry::REPLACED_FILE;
 use cairn_core::state::lease_entry;
 use cairn_engine::embedded::EmbeddedKind;
 use cairn_engine::inspect::Store;
@@ -74,8 +75,10 @@ pub(crate) fn run(args: &SalvageArgs, output: &mut Output) -> Outcome {
     }
     let old_members = members_in(&plan);
     let old_ids = Vec::from_iter(old_members.iter().map(|member| member.id));
-    let may_be_behind =
-        plan.loss.small_trees.contains(&SmallTree::Member) || has_other_members(&old_ids, &log_dir, base)?;
+    let was_replaced = paths.store.join(REPLACED_FILE).exists();
+    let may_be_behind = was_replaced
+        || plan.loss.small_trees.contains(&SmallTree::Member)
+        || has_other_members(&old_ids, &log_dir, base)?;
     let new = new_member(args, old_members.iter().find(|member| member.id == part.member_id))?;
     let founding = ClusterPlan::from_args(&new)?;
     let kind = match part.member_id {
