@@ -46,7 +46,7 @@ async fn members_that_begin_with_different_states_never_get_one_cluster_id() {
         (format!("recover {dir} {token}"), ""),
         (format!("recover {behind} {token}"), ""),
         (format!("recover {dir} {token} {BUMP}"), ""),
-        (format!("recover {dir} {token} --bump-revision=7 --mark-compacted"), ""),
+        (format!("recover {dir} {token} --bump-revision=7"), ""),
         (format!("recover {dir} {token} {RESET}"), "one\n"),
         (format!("recover {dir} {token} {RESET}"), "two\n"),
         (format!("snapshot restore {backup} {token}"), ""),

@@ -126,7 +126,7 @@ pub(crate) enum Command {
     ///
     /// Changes made after the backup are lost, and new changes would reuse their revisions. For clients that
     /// remember revisions, such as those of Kubernetes, skip more revisions than were used since the backup:
-    /// --bump-revision 1000000000 --mark-compacted.
+    /// --bump-revision 1000000000.
     #[command(verbatim_doc_comment)]
     Restore(RestoreCommandArgs),
 
@@ -429,12 +429,16 @@ pub(crate) struct RestoreCommandArgs {
     #[command(flatten)]
     pub member: RestoreArgs,
 
+    /// Mark the new revision as compacted; --bump-revision implies this
+    #[arg(long = "mark-compacted", requires = "bump_revision")]
+    _mark_compacted: bool,
+
     /// Accept these losses, by the names that a refusal has printed
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub accept_loss: Vec<String>,
 }
 
-#[derive(Args, Clone, Debug)]
+#[derive(Args, Clone, Default, Debug)]
 pub struct RestoreArgs {
     /// A backup of any kind: a file, an etcd snapshot, a directory, or s3://BUCKET/PREFIX
     pub file: PathBuf,
@@ -462,13 +466,9 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "URLS")]
     pub initial_advertise_peer_urls: Option<String>,
 
-    /// Skip N revisions, so that no new change gets a revision that was used before
-    #[arg(long, value_name = "N", requires = "mark_compacted")]
+    /// Skip and compact N revisions, so that no new change gets a revision that was used before
+    #[arg(long, value_name = "N")]
     pub bump_revision: Option<NonZeroU64>,
-
-    /// Mark the new revision as compacted, so that existing watchers detect the restore
-    #[arg(long, requires = "bump_revision")]
-    pub mark_compacted: bool,
 
     /// Accept a database file copied from etcd's data directory, which has no integrity hash
     #[arg(long)]

@@ -327,9 +327,6 @@ impl StoreRebuild<'_> {
             bump = bump_by_clock(plan.end.revision, plan.highest_revision, SystemTime::now()).get();
             command.arg(format!("--bump-revision={bump}"));
         }
-        if matches!(self.source, Source::Survivors(_)) {
-            command.arg("--mark-compacted");
-        }
         source::run(command)?;
         let store = StoreIdentity::read(stage)?.ok_or(SetupError::UnreadSource)?;
         if !plan.later_users.is_empty() {

@@ -215,16 +215,11 @@ fn build(
         fs::remove_dir_all(&stage)?;
     }
     let new = cli::RestoreArgs {
-        file: data_dir.to_owned(),
         dir: stage,
-        wal_dir: None,
         name: Some(own.name.clone()),
-        initial_cluster: None,
-        initial_cluster_token: None,
         initial_advertise_peer_urls: Some(own.peer_urls.join(",")),
         bump_revision: NonZeroU64::new(SKIPPED_REVISIONS),
-        mark_compacted: true,
-        skip_hash_check: false,
+        ..cli::RestoreArgs::default()
     };
     let dirs = vec![cli::MemberArgs { dir: data_dir.to_owned(), wal_dir: None }];
     let source = SourceAddress::Survivors { dirs, root_password: None };

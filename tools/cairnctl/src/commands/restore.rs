@@ -28,10 +28,7 @@ pub(super) const NEW_MEMBER: &[FlagSpec] = &[
     text("initial-cluster", "", "Members of the new cluster, NAME=URL,... (default: this member alone)"),
     text("initial-advertise-peer-urls", "http://localhost:2380", "This member's peer URLs"),
     number("bump-revision", "0", "How much to increase the latest revision after restore"),
-    switch(
-        "mark-compacted",
-        "Mark the latest revision after restore as compacted (required if --bump-revision > 0)",
-    ),
+    switch("mark-compacted", "Mark the bumped revision as compacted; only etcd's tools need this flag"),
 ];
 pub(super) const DATA_DIR: FlagSpec =
     text("data-dir", "", "Path to the output data directory (default NAME.etcd)");
@@ -100,8 +97,16 @@ pub(super) const FROM_DATA_DIR: CommandSpec = CommandSpec {
 
 pub(super) fn new_member(values: &FlagValues, from: &str) -> Outcome<cli::RestoreArgs> {
     let args = member_args(values, from)?;
-    if args.mark_compacted != values.switch("mark-compacted") {
+    if args.bump_revision.is_some() == values.switch("mark-compacted") {
+        return Ok(args);
+    }
+    if stands_in() {
         return Err(Failure::arguments("--mark-compacted required if --revision-bump > 0"));
+    }
+    if values.is_set("mark-compacted") {
+        return Err(Failure::arguments(
+            "--bump-revision alone decides what is compacted: leave out --mark-compacted",
+        ));
     }
     Ok(args)
 }
@@ -120,7 +125,6 @@ pub(super) fn member_args(values: &FlagValues, from: &str) -> Outcome<cli::Resto
         initial_cluster_token: values.explicit(TOKEN.name),
         initial_advertise_peer_urls: values.explicit("initial-advertise-peer-urls"),
         bump_revision,
-        mark_compacted: bump_revision.is_some(),
         skip_hash_check: false,
     })
 }

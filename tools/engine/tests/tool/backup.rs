@@ -77,21 +77,19 @@ fn json_has_the_same_figures_from_both() {
 
 /// rule: EX-5
 #[test]
-fn revisions_are_passed_over_by_one_more_entry_and_only_with_both_flags() {
+fn revisions_are_passed_over_by_one_more_entry() {
     let temp = World::sample().stop();
     let dir = temp.path();
     engine(dir, &["backup", "store", "b"]).with(0);
-    for (flags, missing) in [
-        (&["--bump-revision", "9"][..], "--mark-compacted"),
-        (&["--mark-compacted"], "--bump-revision"),
-        (&["--bump-revision", "0", "--mark-compacted"], "0"),
-    ] {
+    for (flags, missing) in
+        [(&["--mark-compacted"][..], "--bump-revision"), (&["--bump-revision", "0", "--mark-compacted"], "0")]
+    {
         let ran = engine(dir, &[&["restore", "b", "copy"], flags].concat());
         assert!(ran.code == 64 && ran.err.contains(missing), "{flags:?}: {} {}", ran.code, ran.err);
         assert_eq!(names(dir), ["b", "store"]);
     }
-    let both = ["restore", "--json", "b", "copy", "--bump-revision", "9", "--mark-compacted"];
-    let restored = json(&engine(dir, &both).with(0));
+    let bump = ["restore", "--json", "b", "copy", "--bump-revision", "9"];
+    let restored = json(&engine(dir, &bump).with(0));
     assert_eq!((&restored[0]["entries"], &restored[0]["bump_revision"]), (&2.into(), &9.into()));
     let copied = entries(dir, "copy");
     assert_eq!(copied[..2], entries(dir, "store")[entries(dir, "store").len() - 2..]);

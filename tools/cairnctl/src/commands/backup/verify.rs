@@ -407,18 +407,7 @@ async fn verify(
 
 /// Restores a snapshot, or a backup of `engine`. It has no id of its history, so the hash alone is compared.
 async fn verify_file(file: &Path, client: Option<&Client>, work_dir: &Path) -> Outcome<Verification> {
-    let args = RestoreArgs {
-        file: file.to_owned(),
-        dir: work_dir.join("store"),
-        wal_dir: None,
-        name: None,
-        initial_cluster: None,
-        initial_cluster_token: None,
-        initial_advertise_peer_urls: None,
-        bump_revision: None,
-        mark_compacted: false,
-        skip_hash_check: false,
-    };
+    let args = RestoreArgs { file: file.to_owned(), dir: work_dir.join("store"), ..RestoreArgs::default() };
     if let Err(error) = tasks::restore_with_report(&args) {
         let checked = SnapshotFile::open(file, work_dir).and_then(|snapshot| snapshot.check());
         let is_damaged = checked.is_err_and(|error| error.is_damage());

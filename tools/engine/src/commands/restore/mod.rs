@@ -118,10 +118,9 @@ fn run_steps(request: RestoreRequest) -> Outcome<RestoreReport> {
     if bump != BumpRule::AsGiven {
         let needed = source.needed_bump().or((bump == BumpRule::Always).then_some(BUMP_STEP));
         member.bump_revision = needed.map(|agreed| default_bump(agreed, &plan, &member));
-        member.mark_compacted = needed.is_some();
     }
     check_bump(&member, plan.end.revision.unsigned_abs())?;
-    if member.mark_compacted {
+    if member.bump_revision.is_some() {
         accepted.push(LossName::History);
     }
     let accepted = plan.accept(&accepted, &target::own_command()).map_err(Failure::Refused)?;

@@ -149,7 +149,8 @@ impl Source for BlockingPointSource {
         let BlockingPointSource { source, runtime } = *self;
         let is_newest = source.reader.goal().is_none();
         let make = async |reader: &BackupReader, point: &RestorePoint| {
-            let compact = if member.mark_compacted { point.revision } else { point.state.compact_revision };
+            let compact =
+                if member.bump_revision.is_some() { point.revision } else { point.state.compact_revision };
             let mut store = NewStore::begin(&member.dir, member.wal_dir.as_deref(), compact)
                 .map_err(BackupError::external)?;
             let point = store.load_point(reader, point).await?;

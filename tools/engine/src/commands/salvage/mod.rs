@@ -12,7 +12,6 @@ mod lockout;
 mod report;
 
 use std::collections::BTreeSet;
-use std::num::NonZeroU64;
 use std::path::Path;
 
 use cairn_core::Command;
@@ -26,6 +25,7 @@ use cairn_engine::io::{ReplaceOptions, replace_file};
 use cairn_engine::wal::{self, EntryPool, LogPart, Salvage};
 use cairn_mvcc::{Batch, SCHEMA, SalvagePlan, SmallTree};
 use cairn_proto::membershippb::Member;
+use cairn_restore::BUMP_STEP;
 use prost::Message as _;
 
 use self::report::SalvageReport;
@@ -44,8 +44,6 @@ use crate::outcome::{Failure, Outcome};
 use crate::output::Output;
 use crate::target::{self, NewDataDir, edit_store};
 
-/// More revisions than any lost WAL tail can hold.
-const BUMP: u64 = 1_000_000_000;
 /// The TTL of a lease whose own record is lost. Its holder has this long to renew it.
 const LOST_LEASE_TTL_S: i64 = 3_600;
 const REPORT_FILE: &str = "salvage.json";
@@ -79,7 +77,7 @@ pub(crate) fn run(args: &SalvageArgs, output: &mut Output) -> Outcome {
     let may_be_behind = was_replaced
         || plan.loss.small_trees.contains(&SmallTree::Member)
         || has_other_members(&old_ids, &log_dir, base)?;
-    let new = new_member(args, old_members.iter().find(|member| member.id == part.member_id))?;
+    let new = new_member(args, old_members.iter().find(|member| member.id == part.member_id));
     let founding = ClusterPlan::from_args(&new)?;
     let kind = match part.member_id {
         0 if !may_be_behind => embedded_kind_of(base, &old_ids),
@@ -95,7 +93,7 @@ pub(crate) fn run(args: &SalvageArgs, output: &mut Output) -> Outcome {
     }
     let regranted = edit_store(target.store(), |batch| grant_missing(batch, leases))?;
     let applied_entries = part.entries.len() as u64;
-    part.append(REQUEST, Command::Skip { by: BUMP }.encode(0));
+    part.append(REQUEST, Command::Skip { by: BUMP_STEP.get() }.encode(0));
     let cluster = if stays_embedded {
         apply_log(&target, LogPart { member_id: EmbeddedKind::Database as u64, ..part }, None, install)?;
         None
@@ -203,21 +201,16 @@ fn members_in(plan: &SalvagePlan<'_>) -> Vec<Member> {
 }
 
 /// Describes the new member. It has the name and the URLs of the `old` one, unless flags give others.
-fn new_member(args: &SalvageArgs, old: Option<&Member>) -> Outcome<cli::RestoreArgs> {
+fn new_member(args: &SalvageArgs, old: Option<&Member>) -> cli::RestoreArgs {
     let old_name = old.map(name_of).filter(|name| !name.is_empty()).map(str::to_owned);
     let old_urls = old.and_then(|old| old.raft_attributes.as_ref()).map(|raft| raft.peer_urls.join(","));
-    Ok(cli::RestoreArgs {
-        file: args.surgery.place.dir.clone(),
+    cli::RestoreArgs {
         dir: args.surgery.to.clone(),
-        wal_dir: None,
         name: args.name.clone().or(old_name),
-        initial_cluster: None,
-        initial_cluster_token: Some(format!("salvaged-{:x}", target::random()?)),
         initial_advertise_peer_urls: args.initial_advertise_peer_urls.clone().or(old_urls),
-        bump_revision: NonZeroU64::new(BUMP),
-        mark_compacted: true,
-        skip_hash_check: false,
-    })
+        bump_revision: Some(BUMP_STEP),
+        ..cli::RestoreArgs::default()
+    }
 }
 
 /// Grants those of `leases` that have no record, and returns them. Their keys would otherwise never expire.
