@@ -2,6 +2,7 @@
 """The manual's procedures that make a backup and restore it. The last argument is SeaweedFS."""
 
 import re
+import time
 
 from bucket import TARGET, start_bucket
 from clusters import HEALTHY_BUT_OPEN, bare_machines, flags_of, is_healthy, join, revision, secure_cluster, token_in
@@ -94,13 +95,14 @@ with section("recovery.md#clone-a-cluster-for-staging") as steps:
 
 with section("recovery.md#restore-a-backup-with-etcds-flags") as steps:
     restore = steps.take("CLUSTER=")
+    token = {"UNIX_TIME": str(int(time.time()))}
     for number, root in enumerate(roots, 1):
         root.run("systemctl disable --now cairn; rm -rf .config")
         # The restores above have given the target a later timeline.
         source = f"--identity-file key.txt --line {line} --accept-loss revocations"
         own = {"--name m1": f"{source} --name m{number}", "m1.etcd": f"m{number}.etcd"}
         own["urls http://10.0.0.1"] = f"urls http://{root.host.address}"
-        root.run(restore, {**BUCKET, **last, **own})
+        root.run(restore, {**BUCKET, **last, **own, **token})
     for root in roots:
         root.start(f"cairn {flags_of(root, roots)}")
     # The restored cluster has authentication enabled.

@@ -146,5 +146,5 @@ async fn a_second_restore_begins_above_the_first() {
     tool.start_backup("b", "").await.stop();
 
     let (second, _) = tool.restore("b", &format!("--line={line} --to={early}")).await;
-    assert_eq!([seen, Cairnctl::new([&second]).put("k again").await], [BUMP + 4, 2 * BUMP + 3]);
+    assert!(seen > BUMP && Cairnctl::new([&second]).put("k again").await > seen + BUMP);
 }

@@ -196,9 +196,7 @@ impl Cairnctl {
     /// Restores a member of a cluster of one with the users of its point, and starts it. Returns it with the report.
     async fn restore(&self, target: &str, flags: &str) -> (Server, Value) {
         let mut member = Server::idle(Program::cairn());
-        // With a token the bump does not follow the clock.
-        let token = format!("--initial-cluster-token={:x}", rand::random::<u64>());
-        let flags = format!("{flags} {token} --accept-loss=newer-users,later-writes,revocations,saved-late");
+        let flags = format!("{flags} --accept-loss=newer-users,later-writes,revocations,saved-late");
         let report = self.json(&format!("restore {target} {flags} {}", member_flags(&member))).await;
         member.restart().await;
         (member, report)

@@ -109,11 +109,13 @@ fn restores_to_fifty_revisions_and_times_equal_the_record() {
                 };
                 (time.to_string(), before(1)..=before(0))
             };
-            let (bump, flag) = if rng.random() { (BUMP, "") } else { (0, "--bump-revision=0") };
+            let flag = if rng.random() { "" } else { "--bump-revision=0" };
             let (restored, report) =
                 tool.restore(TARGET, &format!("--to={to} --identity-file=key {flag}")).await;
             let revision = report["revision"].as_i64().expect("a revision");
             assert!(allowed.contains(&revision), "--to={to} gave revision {revision}, not {allowed:?}");
+            let bump = report["bump_revision"].as_i64().unwrap_or_default();
+            assert!(if flag.is_empty() { bump >= BUMP } else { bump == 0 }, "{flag}: {report}");
             compare(&restored, &record, revision, bump).await;
         }
         scale::score("backup.restores-equal-to-the-record", RESTORES, RESTORES);

@@ -65,6 +65,25 @@ async fn members_that_begin_with_different_states_never_get_one_cluster_id() {
         let said = String::from_utf8_lossy(&refused.stderr);
         assert!(!refused.status.success() && said.contains("--initial-cluster-token=cairn-"), "{said}");
     }
+
+    // The default bump follows the time in the token, so a later restore reuses no revision.
+    let now_s = jiff::Timestamp::now().as_second();
+    let restore = |name: &str, token: &str| {
+        let new = format!("--data-dir={}/{name}-{token} --name={name}", temp.path().display());
+        let cluster = format!("--initial-cluster=a=http://a:1,b=http://b:1 --initial-cluster-token={token}");
+        format!("restore {backup} {new} {cluster} --json")
+    };
+    let [a, b, later] = [("a", now_s - 10), ("b", now_s - 10), ("a", now_s)]
+        .map(|(name, time)| json(&cairnctl(&restore(name, &format!("t-{time}")), ""))["new_cluster"].clone());
+    assert_eq!(a["cluster_id"], b["cluster_id"]);
+    assert_eq!(later["revision"].as_i64(), a["revision"].as_i64().map(|first| first + 1_000_000));
+    for (token, danger) in
+        [("t".to_owned(), "the same revisions"), (format!("t-{}", now_s - 90_000), "a day")]
+    {
+        let refused = try_cairnctl(&restore("a", &token), "");
+        let said = String::from_utf8_lossy(&refused.stderr);
+        assert!(!refused.status.success() && said.contains(danger), "{said}");
+    }
 }
 
 #[tokio::test]
@@ -75,9 +94,10 @@ async fn the_last_member_of_three_gives_a_cluster_with_a_new_root_password_and_a
     let survivor = old[0].1.data_dir();
     let mut new = [Server::idle(Program::cairn()), Server::idle(Program::cairn())];
     let cluster = format!("--initial-cluster=m0={},m1={}", new[0].peer_url(), new[1].peer_url());
+    let token = format!("--initial-cluster-token=t-{}", jiff::Timestamp::now().as_second());
     let recover = |n: usize| {
         let dir = new[n].data_dir();
-        let flags = format!("{cluster} --initial-cluster-token=t {RESET} --accept-loss=missing-voters");
+        let flags = format!("{cluster} {token} {RESET} --accept-loss=missing-voters");
         format!("recover {} --data-dir={} --name=m{n} {flags}", survivor.display(), dir.display())
     };
 
@@ -88,7 +108,7 @@ async fn the_last_member_of_three_gives_a_cluster_with_a_new_root_password_and_a
 
     let said = cairnctl(&recover(0), "new\n");
     assert!(said.contains("cairn --name=m0 \\\n"), "{said}");
-    assert!(said.contains("writes after revision 3") && said.contains("1,000,000,000 are skipped"), "{said}");
+    assert!(said.contains("writes after revision 3") && said.contains(" are skipped"), "{said}");
     let report = json(&cairnctl(&format!("{} --json", recover(1)), "new"));
     let flags = report["start_flags"].as_array().expect("flags");
     assert!(flags.contains(&format!("--listen-peer-urls={}", new[1].peer_url()).into()), "{flags:?}");

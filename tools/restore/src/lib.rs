@@ -157,7 +157,7 @@ impl std::error::Error for Refusal {}
 /// above `highest`.
 ///
 /// A source has no record of its earlier restores. So the first revision also follows the clock, and lies beyond those
-/// that they have used. The members of a cluster need one bump, so this suits only a cluster that begins with one.
+/// that they have used. All members of the new cluster need the same bump, and so the same `now`.
 pub fn bump_by_clock(revision: i64, highest: i64, now: SystemTime) -> NonZeroU64 {
     let elapsed = now.duration_since(UNIX_EPOCH + CLOCK_EPOCH).unwrap_or_default();
     let by_clock =

@@ -21,8 +21,8 @@ pub async fn plan_point(reader: &BackupReader, point: &RestorePoint) -> Result<P
     let mut losses = Vec::new();
     if reader.goal().is_none() {
         losses.extend(compare_with_snapshots(reader));
-        if reader.has_later_line && reader.highest_revision > reader.listed_end.revision {
-            losses.push(Loss::LaterTimeline { revision: reader.highest_revision });
+        if reader.has_later_line && reader.highest_revision() > reader.listed_end.revision {
+            losses.push(Loss::LaterTimeline { revision: reader.highest_revision() });
         }
     }
     let trust = RestoredTrust::read(reader, point).await?;
@@ -54,7 +54,7 @@ pub async fn plan_point(reader: &BackupReader, point: &RestorePoint) -> Result<P
     Ok(Plan {
         facts,
         end: SourceEnd { cluster_id, revision, ..SourceEnd::default() },
-        highest_revision: reader.highest_revision,
+        highest_revision: reader.highest_revision(),
         losses,
         users: decode_users(&point.access.users)?,
         later_users: vec![at_end],

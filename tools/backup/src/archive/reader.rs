@@ -129,8 +129,7 @@ pub struct BackupReader {
     bracket: Option<TimeBracket>,
     /// The newest position of the timeline when it was first listed, also if its objects cannot be read.
     pub listed_end: Position,
-    /// The highest revision in any timeline of the target.
-    pub(super) highest_revision: i64,
+    highest_revision: i64,
     /// The other timelines that have the goal.
     pub(super) other_lines: Vec<LineId>,
     /// Another timeline ends later than this one.
@@ -233,6 +232,11 @@ impl BackupReader {
     pub fn may_be_of(&self, cluster: ClusterHistory) -> bool {
         let ids = [self.newest_history_id, self.history_id.get().copied().unwrap_or_default()];
         cluster.may_own(self.line) && ids.into_iter().all(|id| cluster.may_have_written(id))
+    }
+
+    /// Returns the highest revision in any timeline of the target. A restored cluster must begin above it.
+    pub fn highest_revision(&self) -> i64 {
+        if planted("bump-from-the-point") { 0 } else { self.highest_revision }
     }
 
     /// Returns the goal. A relative time has been resolved to an absolute second.

@@ -1,10 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Builds the store of a point, and chooses the revision at which its cluster begins.
+//! Builds the store of a point.
 //!
 //! Owns      the thread that writes the store while the next objects arrive.
-//! Holds     1. a store is whole only if its changes follow from each other, and its live keys have the size that the
-//!              cluster has reported;
-//!           2. by default a restored cluster begins above every revision that the target knows.
+//! Holds     a store is whole only if its changes follow from each other, and its live keys have the size that the
+//!           cluster has reported.
 //! Never     gives the store a name or a WAL.
 
 use super::{
@@ -17,22 +16,16 @@ use crate::{
     error::{BackupError, Result},
     load::StoreLoader,
     moment::Moment,
-    mutants::planted,
 };
 use cairn_core::{limits::Limit, mirror::UsersStep};
 use cairn_engine::HAS_DEBUG_ASSERTIONS;
 use cairn_insight::{AccessRules, ChangeRecord};
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    num::NonZeroU64,
-};
+use std::collections::{BTreeMap, BTreeSet};
 use tokio::{sync::mpsc, task::spawn_blocking};
 
 const OBJECTS_WAITING_MAX: usize = 2;
-/// By default a restore skips a whole number of these revisions.
-pub(crate) const BUMP_STEP: NonZeroU64 = NonZeroU64::new(1_000_000_000).expect("it is not zero");
 
 /// What a rebuilt store has.
 pub struct RebuiltPoint {
@@ -52,18 +45,6 @@ pub struct RebuiltPoint {
     pub digest: String,
     /// The timeline has the files of a CA.
     pub has_authority: bool,
-}
-
-/// Returns whole steps that take `revision` at least half a step beyond all that the target knows. A cluster from an
-/// earlier restore has had higher revisions, and its clients must not meet them again. Whole steps give all members the
-/// same bump, even if the target grows between their restores.
-pub fn default_bump(reader: &BackupReader, revision: i64) -> NonZeroU64 {
-    let distance = reader.highest_revision.saturating_sub(revision).max(0).unsigned_abs();
-    let more_steps =
-        if planted("bump-from-the-point") { 0 } else { (distance + BUMP_STEP.get() / 2) / BUMP_STEP.get() };
-    let bump = BUMP_STEP.saturating_mul(NonZeroU64::MIN.saturating_add(more_steps));
-    assert!(bump.get() > distance, "a restore from {revision} begins above {}", reader.highest_revision);
-    bump
 }
 
 /// Fills the store of `loader` with a point.

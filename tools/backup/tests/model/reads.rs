@@ -20,7 +20,7 @@ use cairn_backup::{
         object::ObjectDecoder,
         point::RestorePoint,
         reader::{BackupReader, ReadError, ReadOptions},
-        rebuild::{default_bump, rebuild},
+        rebuild::rebuild,
     },
     files::Pairs,
     load::StoreLoader,
@@ -29,7 +29,8 @@ use cairn_backup::{
 use cairn_core::mirror::MirrorChange;
 use cairn_engine::{Db, InstallId, Options, sim::SimVfs};
 use cairn_mvcc::{InspectedStore, SCHEMA};
-use std::{path::Path, rc::Rc, sync::Arc};
+use cairn_restore::bump_by_clock;
+use std::{path::Path, rc::Rc, sync::Arc, time::UNIX_EPOCH};
 
 /// Retention cannot tell a step forward up to this size from time that has passed.
 const UNNOTICED_STEP_MS_MAX: i64 = 90_000;
@@ -73,7 +74,8 @@ async fn build_store(reader: &BackupReader, point: RestorePoint) -> Result<Resto
     let exact = (!rebuilt.is_in_doubt).then(|| (state.leases.clone(), state.access.clone()));
     Ok(Restored {
         answer: Answer { revision: point.revision, pairs, state: exact },
-        revision: point.revision + default_bump(reader, point.revision).get() as i64,
+        revision: point.revision
+            + bump_by_clock(point.revision, reader.highest_revision(), UNIX_EPOCH).get() as i64,
         state,
     })
 }

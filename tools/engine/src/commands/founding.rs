@@ -7,6 +7,7 @@
 //!           3. a directory gets its name only after its files have been read again.
 
 use std::path::Path;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use cairn_backup::load;
 use cairn_core::founders::{Founders, InitialCluster, name_of, parse_initial_cluster};
@@ -32,6 +33,11 @@ pub(super) const REQUEST: u8 = 0;
 
 /// The index stores the distance between two revisions of a key in 62 bits. This leaves room for later writes.
 const BUMPED_REVISION_MAX: u64 = 4_500_000_000_000_000_000;
+
+/// A token may end with a Unix time, which has this many digits.
+const TOKEN_TIME_DIGITS: usize = 10;
+/// All members of a new cluster are made within this time. An older token is that of an earlier restore.
+const TOKEN_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 
 // The defaults of etcd.
 const NAME: &str = "default";
@@ -70,6 +76,8 @@ impl NewCluster {
 pub(crate) struct ClusterPlan {
     name: String,
     founders: Founders,
+    /// The time of the restore, if all members know the same. Several members have it from their token.
+    time: Option<SystemTime>,
 }
 
 impl ClusterPlan {
@@ -106,18 +114,38 @@ impl ClusterPlan {
         let new_token = format!("cairn-{:016x}", target::random()?);
         let token = args.initial_cluster_token.as_deref().unwrap_or(&new_token);
         let founders = Founders::new(&named, token).map_err(|e| Failure::Usage(e.to_string()))?;
-        // The members are made one by one, so only the operator can give them one random token.
-        if args.initial_cluster_token.is_none() && named.len() > 1 {
-            return Err(Failure::Usage(format!(
-                "a member from an earlier restore could join this cluster with other data: give all members one \
-                 token that no restore has had, such as --initial-cluster-token={new_token}"
-            )));
+        let is_alone = named.len() == 1;
+        // The members are made one by one, so only the operator can give them one new token.
+        if args.initial_cluster_token.is_none() && !is_alone {
+            return Err(needs_new_token(
+                "a member from an earlier restore could join this cluster with other data",
+            ));
         }
-        let mut plan = ClusterPlan { name: name.to_owned(), founders };
+        let time = if is_alone { Some(SystemTime::now()) } else { time_of(token) };
+        let mut plan = ClusterPlan { name: name.to_owned(), founders, time };
         if let Some(by) = args.bump_revision {
             plan.bind_to_state(&format!("bump={by}"));
         }
         Ok(plan)
+    }
+
+    /// Refuses a token whose time shows that it was made for another restore.
+    pub(super) fn check_token(&self) -> Outcome<()> {
+        let Some(time) = self.time else { return Ok(()) };
+        let distance = time.elapsed().unwrap_or_else(|ahead| ahead.duration());
+        if distance > TOKEN_AGE_MAX {
+            return Err(needs_new_token(
+                "the time in the token is more than a day off, so a restore may have had it",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns the time that the default bump follows.
+    pub(super) fn time(&self) -> Outcome<SystemTime> {
+        self.time.ok_or_else(|| {
+            needs_new_token("without --bump-revision, an earlier restore could have had the same revisions")
+        })
     }
 
     /// Makes the cluster's id depend on the state from which this member is made. Members that were made from
@@ -131,6 +159,19 @@ impl ClusterPlan {
     fn member_id(&self) -> u64 {
         self.founders.get(&self.name).expect("the name was checked to be one of them").id
     }
+}
+
+fn time_of(token: &str) -> Option<SystemTime> {
+    let digits = token.rsplit('-').next().filter(|digits| digits.len() == TOKEN_TIME_DIGITS)?;
+    Some(UNIX_EPOCH + Duration::from_secs(digits.parse().ok()?))
+}
+
+fn needs_new_token(danger: &str) -> Failure {
+    let now_s = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    Failure::Usage(format!(
+        "{danger}: give all members one token that ends with the current Unix time, such as \
+         --initial-cluster-token=cairn-{now_s}"
+    ))
 }
 
 /// `revision` is that of the source, or 0 before that is read.

@@ -14,12 +14,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::fs::{File, TryLockError};
 use std::io::BufReader;
-use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 
 use cairn_etcd::Release;
 use cairn_etcd::log::{LogError, LogReader, LogTail};
-use cairn_restore::{Accepted, BUMP_STEP, Loss, Plan};
+use cairn_restore::{Accepted, Loss, Plan};
 use cairn_takeover::{TakeoverError, check_database_is_current, list_segments, members_at};
 use serde::Serialize;
 
@@ -107,8 +106,8 @@ impl Source for DirComparison {
         to_json(self)
     }
 
-    fn needed_bump(&self) -> Option<NonZeroU64> {
-        self.may_have_lost_writes.then_some(BUMP_STEP)
+    fn may_be_behind(&self) -> bool {
+        self.may_have_lost_writes
     }
 
     fn execute(self: Box<Self>, _accepted: &Accepted, args: &cli::RestoreArgs) -> Outcome<RestoreReport> {

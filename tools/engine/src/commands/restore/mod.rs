@@ -14,14 +14,12 @@ pub(crate) mod report;
 pub(super) mod snapshot;
 mod survivors;
 
-use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
 
 use cairn_backup::archive::reader::ReadOptions;
 use cairn_backup::files::{BackupSource, FileFormat};
 use cairn_etcd::Release;
-use cairn_restore::{Accepted, BUMP_STEP, Loss, LossName, Plan, bump_by_clock};
+use cairn_restore::{Accepted, Loss, LossName, Plan, bump_by_clock};
 
 use self::report::RestoreReport;
 use super::founding::{ClusterPlan, check_bump};
@@ -70,9 +68,9 @@ trait Source {
         serde_json::Value::Null
     }
 
-    /// Returns the bump that all members agree on, if clients may have seen revisions that the source lacks.
-    fn needed_bump(&self) -> Option<NonZeroU64> {
-        None
+    /// Returns whether clients may have seen revisions that the source lacks.
+    fn may_be_behind(&self) -> bool {
+        false
     }
 
     fn execute(self: Box<Self>, accepted: &Accepted, member: &RestoreArgs) -> Outcome<RestoreReport>;
@@ -104,8 +102,11 @@ pub(crate) fn restore(request: RestoreRequest) -> Outcome<RestoreReport> {
 
 fn run_steps(request: RestoreRequest) -> Outcome<RestoreReport> {
     let RestoreRequest { source, mut member, bump, mut accepted, is_dry_run, has_etcd_ids } = request;
+    let cluster = ClusterPlan::from_args(&member)?;
+    if !has_etcd_ids {
+        cluster.check_token()?;
+    }
     if !is_dry_run {
-        ClusterPlan::from_args(&member)?;
         target::refuse_member(&member.dir)?;
     }
     let (source, folder_losses) = inspect(source, &member, has_etcd_ids)?;
@@ -115,9 +116,8 @@ fn run_steps(request: RestoreRequest) -> Outcome<RestoreReport> {
     if is_dry_run {
         return Ok(RestoreReport::of_plan(plan, source.fields()));
     }
-    if bump != BumpRule::AsGiven {
-        let needed = source.needed_bump().or((bump == BumpRule::Always).then_some(BUMP_STEP));
-        member.bump_revision = needed.map(|agreed| default_bump(agreed, &plan, &member));
+    if bump == BumpRule::Always || (bump == BumpRule::IfBehind && source.may_be_behind()) {
+        member.bump_revision = Some(bump_by_clock(plan.end.revision, plan.highest_revision, cluster.time()?));
     }
     check_bump(&member, plan.end.revision.unsigned_abs())?;
     if member.bump_revision.is_some() {
@@ -160,12 +160,4 @@ fn inspect(
 /// Temporary files go to the volume of the new directory.
 fn scratch_dir(member: &RestoreArgs) -> PathBuf {
     member.dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new(".")).to_owned()
-}
-
-/// Only a cluster of one member has no token. It need not agree with others, so its bump can follow the clock.
-fn default_bump(agreed: NonZeroU64, plan: &Plan, member: &RestoreArgs) -> NonZeroU64 {
-    match member.initial_cluster_token {
-        Some(_) => agreed,
-        None => bump_by_clock(plan.end.revision, plan.highest_revision, SystemTime::now()),
-    }
 }

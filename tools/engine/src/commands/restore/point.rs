@@ -6,14 +6,13 @@
 //!           different points, or with different users, refuse each other.
 //! Never     changes the backup.
 
-use std::num::NonZeroU64;
 use std::path::Path;
 
 use cairn_backup::BackupError;
 use cairn_backup::archive::plan_point;
 use cairn_backup::archive::point::RestorePoint;
 use cairn_backup::archive::reader::{BackupReader, ReadError, ReadOptions};
-use cairn_backup::archive::rebuild::{RebuiltPoint, default_bump};
+use cairn_backup::archive::rebuild::RebuiltPoint;
 use cairn_backup::moment::{local_time, utc_time};
 use cairn_backup::storage::BackupStorage;
 use cairn_common::text::counted;
@@ -141,8 +140,8 @@ impl Source for BlockingPointSource {
         self.source.plan.clone()
     }
 
-    fn needed_bump(&self) -> Option<NonZeroU64> {
-        Some(default_bump(&self.source.reader, self.source.point.revision))
+    fn may_be_behind(&self) -> bool {
+        true
     }
 
     fn execute(self: Box<Self>, accepted: &Accepted, member: &RestoreArgs) -> Outcome<RestoreReport> {

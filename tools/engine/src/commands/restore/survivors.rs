@@ -10,7 +10,6 @@
 //! Never     changes the directories that it compares.
 
 use std::collections::BTreeSet;
-use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 
 use cairn_core::Command;
@@ -25,7 +24,7 @@ use cairn_engine::snapshot::{RestoreTo, Snapshot, clone_store};
 use cairn_engine::wal::{LogPart, LogSurvey};
 use cairn_mvcc::{InspectedStore, SCHEMA, SmallTree};
 use cairn_proto::membershippb::Member;
-use cairn_restore::{Accepted, BUMP_STEP, Loss, Plan, SourceEnd, users_of};
+use cairn_restore::{Accepted, Loss, Plan, SourceEnd, users_of};
 use serde::Serialize;
 use tempfile::TempDir;
 
@@ -200,10 +199,8 @@ impl Source for Survivors {
         to_json(self)
     }
 
-    fn needed_bump(&self) -> Option<NonZeroU64> {
-        // A successor has skipped one step itself.
-        let steps = if self.was_replaced { 2 } else { u64::from(self.may_have_lost_writes) };
-        NonZeroU64::new(steps * BUMP_STEP.get())
+    fn may_be_behind(&self) -> bool {
+        self.may_have_lost_writes
     }
 
     fn execute(self: Box<Self>, _accepted: &Accepted, args: &cli::RestoreArgs) -> Outcome<RestoreReport> {
