@@ -6,27 +6,18 @@
 //!           state the files are in.
 //! Never     prints a failure, or chooses an exit code.
 
-use std::collections::BTreeMap;
-use std::io::Write;
 use std::path::Path;
 
-use cairn_backup::archive::point::RestorePoint;
-use cairn_backup::archive::reader::{BackupReader, ReadError};
-use cairn_backup::archive::rebuild::RebuiltPoint;
-use cairn_backup::{BackupError, ErrorKind};
-use cairn_core::Version;
-use cairn_core::limits::Limit;
-use cairn_core::mirror::UsersStep;
-use cairn_mvcc::{HashDone, StoredChange};
+use cairn_backup::ErrorKind;
+use cairn_mvcc::HashDone;
 
-use crate::cli::RestoreArgs;
-use crate::commands::rebuild::NewStore;
 use crate::commands::stopped;
 use crate::outcome::Failure;
 use crate::output::Output;
 use crate::{commands, interrupt, target};
 
 pub use crate::commands::founding::{NewCluster, NewMember};
+pub use crate::commands::rebuild::NewStore;
 pub use crate::commands::restore::point::PointSource;
 pub use crate::commands::restore::report::RestoreReport;
 pub use crate::commands::restore::{BumpRule, RestoreRequest, SourceAddress};
@@ -40,12 +31,6 @@ pub struct TaskError {
     failure: Failure,
     /// The state in which the task has left the files.
     files: Option<String>,
-}
-
-impl From<TaskError> for BackupError {
-    fn from(error: TaskError) -> BackupError {
-        BackupError::external(error)
-    }
 }
 
 impl TaskError {
@@ -70,14 +55,6 @@ impl TaskError {
 pub fn restore(request: RestoreRequest) -> Result<RestoreReport, TaskError> {
     let restored = interrupt::handle_signals().and_then(|()| commands::restore::restore(request));
     restored.map_err(with_state_of_files)
-}
-
-/// Restores the file `args.file` for a caller that goes on with the directory.
-///
-/// # Errors
-/// As [`restore`], but without the advice to run the command again.
-pub fn restore_with_report(args: &RestoreArgs) -> Result<RestoreReport, TaskError> {
-    restore(RestoreRequest::of_backup(args.clone())).map_err(TaskError::without_advice)
 }
 
 /// Tells the handler of signals that the restored directory is only a step of the calling program.
@@ -128,53 +105,6 @@ pub fn hash_member(dir: &Path, revision: i64) -> Result<HashDone, TaskError> {
 /// As [`hash_member`].
 pub fn hash_database(file: &Path, scratch: &Path, revision: i64) -> Result<HashDone, TaskError> {
     stopped::hash_of_database(file, scratch, revision).map_err(task_error)
-}
-
-/// A store that the caller fills. Unless it becomes a member, dropping it removes its files. Each method fails if
-/// the files cannot be read or written.
-pub struct StoreBuilder(NewStore);
-
-impl StoreBuilder {
-    /// Begins a store in the data directory `dir`. At most one change of each key may have a revision up to
-    /// `compact_revision`, which is -1 for a store that was never compacted.
-    pub fn new(dir: &Path, wal_dir: Option<&Path>, compact_revision: i64) -> Result<StoreBuilder, TaskError> {
-        NewStore::begin(dir, wal_dir, compact_revision).map(StoreBuilder).map_err(task_error)
-    }
-
-    /// Loads the next changes. Fails if one does not follow from those before it.
-    pub fn load<'c>(&mut self, changes: impl IntoIterator<Item = StoredChange<'c>>) -> Result<(), TaskError> {
-        self.0.load(changes).map_err(task_error)
-    }
-
-    /// Ends the load at `revision`. `leases` has their TTLs by id. Returns the stored size of the live keys.
-    pub fn end_load(
-        &mut self,
-        revision: i64,
-        leases: &BTreeMap<i64, i64>,
-        users: &UsersStep,
-        limits: Vec<Limit>,
-    ) -> Result<i64, TaskError> {
-        self.0.end_load(revision, leases, users, limits).map_err(task_error)
-    }
-
-    /// Does the whole load from a point of a continuous backup.
-    pub async fn load_point(
-        &mut self,
-        reader: &BackupReader,
-        point: &RestorePoint,
-    ) -> Result<RebuiltPoint, ReadError> {
-        self.0.load_point(reader, point).await
-    }
-
-    /// Returns what `HashKV` would.
-    pub fn hash(&self) -> Result<HashDone, TaskError> {
-        self.0.hash().map_err(task_error)
-    }
-
-    /// Writes the store as a database for this version of etcd, without the checksum of a snapshot.
-    pub fn write_database(&self, version: Version, out: &mut dyn Write) -> Result<(), TaskError> {
-        self.0.write_database(version, out).map_err(task_error)
-    }
 }
 
 fn task_error(failure: Failure) -> TaskError {

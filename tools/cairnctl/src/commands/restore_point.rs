@@ -25,7 +25,7 @@ use cairn_backup::{
     moment::Moment,
 };
 use cairn_core::Version;
-use cairn_engine_tool::tasks::{self, BumpRule, PointSource, RestoreReport, SourceAddress, StoreBuilder};
+use cairn_engine_tool::tasks::{self, BumpRule, NewStore, PointSource, RestoreReport, SourceAddress};
 use std::{
     io::{BufWriter, Write as _},
     path::Path,
@@ -129,7 +129,7 @@ async fn make_snapshot(
     let work_dir = tempfile::Builder::new().prefix("cairn-restore-").tempdir_in(image::dir_of(&part.path))?;
     let build = async |reader: &BackupReader, point: &RestorePoint| {
         let compact = point.state.compact_revision;
-        let mut store = StoreBuilder::new(&work_dir.path().join("store"), None, compact)?;
+        let mut store = NewStore::begin(&work_dir.path().join("store"), None, compact)?;
         let point = store.load_point(reader, point).await?;
         Ok((store, point))
     };

@@ -47,7 +47,7 @@ const PEER_URL: &str = "http://localhost:2380";
 #[derive(Serialize)]
 pub struct NewCluster {
     pub cluster_id: String,
-    name: String,
+    pub(super) name: String,
     member_id: String,
     revision: i64,
     pub(super) compact_revision: i64,
@@ -62,6 +62,11 @@ pub struct NewMember {
 }
 
 impl NewCluster {
+    /// Returns those of the member that was made.
+    pub(super) fn peer_urls(&self) -> &[String] {
+        &self.members.iter().find(|member| member.name == self.name).expect("it is one of them").peer_urls
+    }
+
     pub(super) fn facts(&self, facts: &mut FactList) {
         facts.add("new cluster", format!("{}, at revision {}", self.cluster_id, self.revision));
         for member in &self.members {

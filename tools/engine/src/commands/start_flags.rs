@@ -6,45 +6,33 @@
 
 use std::net::IpAddr;
 
-use cairn_core::founders::{name_of, parse_initial_cluster};
+use cairn_core::founders::name_of;
 use cairn_core::state::members::peer_urls_of;
 use cairn_core::urls::split_port;
 use cairn_proto::membershippb::Member;
 
+use super::founding::NewCluster;
 use crate::cli;
-use crate::outcome::{Failure, Outcome};
 
-// The defaults of etcd.
-const NAME: &str = "default";
-const PEER_URL: &str = "http://localhost:2380";
+/// The default of etcd.
 const CLIENT_PORT: u16 = 2379;
 
-/// Returns the flags for the member that `args` describe, each as `--name=value`. `old` are the members of the old
+/// Returns the flags for the member that was made with `args`, each as `--name=value`. `old` are the members of the old
 /// cluster.
-pub(super) fn start_flags(args: &cli::RestoreArgs, old: &[Member]) -> Outcome<Vec<String>> {
-    let name = args.name.as_deref().unwrap_or(NAME);
-    let peer_urls: Vec<String> = match &args.initial_cluster {
-        Some(members) => parse_initial_cluster(members)
-            .map_err(|error| Failure::Usage(error.to_string()))?
-            .remove(name)
-            .unwrap_or_default(),
-        None => {
-            let urls = args.initial_advertise_peer_urls.as_deref().unwrap_or(PEER_URL);
-            urls.split(',').map(|url| url.trim().to_owned()).collect()
-        }
-    };
-    let client_urls = client_urls(name, &peer_urls, old);
+pub(super) fn start_flags(args: &cli::RestoreArgs, new: &NewCluster, old: &[Member]) -> Vec<String> {
+    let peer_urls = new.peer_urls();
+    let client_urls = client_urls(&new.name, peer_urls, old);
     let flags = [
-        ("name", Some(name.to_owned())),
+        ("name", Some(new.name.clone())),
         ("data-dir", Some(args.dir.display().to_string())),
         ("wal-dir", args.wal_dir.as_ref().map(|dir| dir.display().to_string())),
         ("initial-cluster", args.initial_cluster.clone()),
         ("initial-advertise-peer-urls", Some(peer_urls.join(","))),
-        ("listen-peer-urls", Some(listen_urls(&peer_urls))),
+        ("listen-peer-urls", Some(listen_urls(peer_urls))),
         ("advertise-client-urls", Some(client_urls.join(","))),
         ("listen-client-urls", Some(listen_urls(&client_urls))),
     ];
-    Ok(flags.into_iter().filter_map(|(flag, value)| Some(format!("--{flag}={}", value?))).collect())
+    flags.into_iter().filter_map(|(flag, value)| Some(format!("--{flag}={}", value?))).collect()
 }
 
 /// Returns the client URLs of the old member in the same place. For a new place, returns its host with etcd's port.

@@ -37,7 +37,7 @@ use cairn_backup::{
 use cairn_common::text::{counted, listed};
 use cairn_engine_tool::{
     cli::RestoreArgs,
-    tasks::{self, StoreBuilder},
+    tasks::{self, NewStore, RestoreRequest},
 };
 use cairn_insight::{ChangesRequest, ChangesResponse};
 use cairn_proto::{errors, etcdserverpb::HashKvResponse};
@@ -385,7 +385,7 @@ async fn verify(
     };
     // A hash depends on the compact revision, so the store gets that of the cluster.
     let compact = expected.as_ref().map_or(point.revision, |expected| expected.compact_revision);
-    let mut store = StoreBuilder::new(&work_dir.join("store"), None, compact)?;
+    let mut store = NewStore::begin(&work_dir.join("store"), None, compact)?;
     let rebuilt = store.load_point(reader, point).await?;
     let hash = tokio::task::spawn_blocking(move || store.hash()).await??.hash;
     let state = match client {
@@ -408,11 +408,11 @@ async fn verify(
 /// Restores a snapshot, or a backup of `engine`. It has no id of its history, so the hash alone is compared.
 async fn verify_file(file: &Path, client: Option<&Client>, work_dir: &Path) -> Outcome<Verification> {
     let args = RestoreArgs { file: file.to_owned(), dir: work_dir.join("store"), ..RestoreArgs::default() };
-    if let Err(error) = tasks::restore_with_report(&args) {
+    if let Err(error) = tasks::restore(RestoreRequest::of_backup(args.clone())) {
         let checked = SnapshotFile::open(file, work_dir).and_then(|snapshot| snapshot.check());
         let is_damaged = checked.is_err_and(|error| error.is_damage());
         let code = if is_damaged { FailureCode::Different } else { FailureCode::Error };
-        return Err(Failure::new(code, error.to_string()));
+        return Err(Failure::new(code, error.without_advice().to_string()));
     }
     let restored = tasks::hash_member(&args.dir, 0)?;
     let revision = restored.hash_revision;

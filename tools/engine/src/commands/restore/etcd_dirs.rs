@@ -22,9 +22,9 @@ use cairn_restore::{Accepted, Loss, Plan};
 use cairn_takeover::{TakeoverError, check_database_is_current, list_segments, members_at};
 use serde::Serialize;
 
-use super::Source;
 use super::report::{RestoreReport, to_json};
 use super::snapshot::{EtcdLog, make, open, plan_of_database, refused};
+use super::{DamagedDir, Source};
 use crate::cli;
 use crate::commands::founding::ClusterPlan;
 use crate::outcome::{Failure, Outcome};
@@ -52,12 +52,6 @@ struct EtcdMember {
     tail: LogTail,
     #[serde(skip)]
     voter_sets: Vec<BTreeSet<u64>>,
-}
-
-#[derive(Serialize)]
-struct DamagedDir {
-    dir: String,
-    damage: String,
 }
 
 /// The given directories, and whether they are enough.

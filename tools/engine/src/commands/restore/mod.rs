@@ -20,6 +20,7 @@ use cairn_backup::archive::reader::ReadOptions;
 use cairn_backup::files::{BackupSource, FileFormat};
 use cairn_etcd::Release;
 use cairn_restore::{Accepted, Loss, LossName, Plan, bump_by_clock};
+use serde::Serialize;
 
 use self::report::RestoreReport;
 use super::founding::{ClusterPlan, check_bump};
@@ -57,6 +58,13 @@ pub enum BumpRule {
     /// If the source shows that clients may have seen later revisions.
     IfBehind,
     Always,
+}
+
+/// A data directory that the restore cannot use as it is.
+#[derive(Serialize, Clone)]
+struct DamagedDir {
+    dir: String,
+    damage: String,
 }
 
 /// A source that has been inspected. It keeps its locks and temporary files until it is dropped.

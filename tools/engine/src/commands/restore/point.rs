@@ -150,8 +150,7 @@ impl Source for BlockingPointSource {
         let make = async |reader: &BackupReader, point: &RestorePoint| {
             let compact =
                 if member.bump_revision.is_some() { point.revision } else { point.state.compact_revision };
-            let mut store = NewStore::begin(&member.dir, member.wal_dir.as_deref(), compact)
-                .map_err(BackupError::external)?;
+            let mut store = NewStore::begin(&member.dir, member.wal_dir.as_deref(), compact)?;
             let point = store.load_point(reader, point).await?;
             let cluster = store.into_member(member, &point.digest).map_err(BackupError::external)?;
             Ok(((cluster, point.revision), point))

@@ -28,8 +28,8 @@ use cairn_restore::{Accepted, Loss, Plan, SourceEnd, users_of};
 use serde::Serialize;
 use tempfile::TempDir;
 
-use super::Source;
 use super::report::{RestoreReport, to_json};
+use super::{DamagedDir, Source};
 use crate::cli;
 use crate::commands::backup::{CopyReporter, read_newest};
 use crate::commands::founding::{ClusterPlan, NewCluster, REQUEST, found};
@@ -72,12 +72,6 @@ struct Survivor {
     /// The entries after that store.
     #[serde(skip)]
     log: LogPart,
-}
-
-#[derive(Serialize, Clone)]
-struct DamagedDir {
-    dir: String,
-    damage: String,
 }
 
 #[derive(Serialize)]
@@ -217,8 +211,9 @@ impl Source for Survivors {
             ));
         }
         let mut report = RestoreReport::new(self.facts(), &self);
-        report.start_flags = start_flags(args, &newest.members)?;
-        report.cluster = Some(newest.refound(args, &self)?);
+        let cluster = newest.refound(args, &self)?;
+        report.start_flags = start_flags(args, &cluster, &newest.members);
+        report.cluster = Some(cluster);
         if self.root_password.is_some() {
             report.facts.add("root", "has the new password");
             report.add_field("root_password_reset", &true);

@@ -119,7 +119,7 @@ pub(crate) fn run(args: &SalvageArgs, output: &mut Output) -> Outcome {
         skipped_requests: skipped,
         regranted_leases: regranted,
         lockout,
-        start_flags: if stays_embedded { Vec::new() } else { start_flags(&new, &old_members)? },
+        start_flags: cluster.as_ref().map(|made| start_flags(&new, made, &old_members)).unwrap_or_default(),
         ..SalvageReport::new(&args.surgery, base, plan.loss, cluster)?
     };
     write_private(
