@@ -48,6 +48,22 @@ async fn expect_stop(operator: &Operator) {
     }
 }
 
+/// That loses the intact member's writes, which the operator must accept. The new cluster then serves.
+async fn recover_from_the_majority(operator: &Operator, reverted: &[Server]) {
+    let mut new = Server::idle(Program::cairn());
+    let mut words = vec!["recover".to_owned(), "--name=test".to_owned()];
+    words.push(format!("--initial-advertise-peer-urls={}", new.peer_url()));
+    words.push(format!("--data-dir={}", new.data_dir().display()));
+    words.extend(reverted.iter().map(|server| server.data_dir().display().to_string()));
+    let mut words = Vec::from_iter(words.iter().map(String::as_str));
+    let refused = operator.run(&words);
+    assert!(refused.code != 0 && refused.err.contains("writes that only m2 has"), "{}", refused.err);
+    words.push("--accept-loss=later-writes");
+    assert_eq!(operator.run(&words).code, 0);
+    new.restart().await;
+    Operator::of(std::slice::from_ref(&new)).ok(&["put", "k", "v"]);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn reverted_disks_stop_the_cluster_until_an_operator_gives_the_intact_member_up() {
     let program = Program::cairn().arg("--heartbeat-interval=30").arg("--election-timeout=300");
@@ -75,6 +91,7 @@ async fn reverted_disks_stop_the_cluster_until_an_operator_gives_the_intact_memb
     expect_stop(&majority).await;
     majority.screen(&["doctor"]);
     stop_all(&mut servers[..2]).await;
+    recover_from_the_majority(&majority, &servers[..2]).await;
     servers[..2].iter_mut().for_each(Server::begin);
     expect_stop(&majority).await;
 

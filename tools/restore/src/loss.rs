@@ -18,6 +18,10 @@ pub enum Loss {
     },
     /// The source records that another cluster has replaced its own.
     Replaced,
+    /// The disks of a majority were reverted, and this member has committed entries that the newest directory lacks.
+    Outvoted {
+        member: String,
+    },
     /// The source is a continuous backup, and another of its timelines has gone further.
     LaterTimeline {
         revision: i64,
@@ -182,7 +186,10 @@ impl Loss {
     pub fn name(&self) -> LossName {
         match self {
             Loss::MissingVoters { .. } => LossName::MissingVoters,
-            Loss::Replaced | Loss::LaterTimeline { .. } | Loss::LaterBackup { .. } => LossName::LaterWrites,
+            Loss::Replaced
+            | Loss::Outvoted { .. }
+            | Loss::LaterTimeline { .. }
+            | Loss::LaterBackup { .. } => LossName::LaterWrites,
             Loss::OldStore { .. } | Loss::UnreadStore { .. } => LossName::OldStore,
             Loss::OtherSnapshot { .. } => LossName::OtherSnapshot,
             Loss::NewerUsers { .. } | Loss::OtherUsers { .. } => LossName::NewerUsers,
@@ -206,6 +213,7 @@ impl Loss {
             Loss::MissingVoters { .. } => {
                 "To avoid that, name their directories too, or restore a continuous backup that ends later."
             }
+            Loss::Outvoted { .. } => "To keep them, name only its directory, and accept `missing-voters`.",
             Loss::Replaced => "To avoid that, recover that cluster, or restore its backup.",
             Loss::LaterTimeline { .. } => {
                 "To restore that timeline instead, see `cairnctl backup list` and --line."
@@ -270,6 +278,12 @@ impl fmt::Display for Loss {
                 write!(
                     f,
                     "another cluster has replaced this one, and its writes and revocations are left out."
+                )
+            }
+            Loss::Outvoted { member } => {
+                write!(
+                    f,
+                    "the disks of a majority were reverted, and the writes that only {member} has are left out."
                 )
             }
             Loss::LaterTimeline { revision } => {

@@ -21,7 +21,6 @@ mod tests;
 use crate::ClusterFacts;
 use cairn_common::text::counted;
 pub use certificates::{CERTIFICATE_DAYS_MIN, ENDED_DAYS_MAX};
-pub use reverted::{is_revert_alarm_id, revert_alarm_id};
 use serde::Serialize;
 pub use takeover::takeover_finding;
 

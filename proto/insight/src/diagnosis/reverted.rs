@@ -1,23 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The finding that the disks of a majority were reverted, and the alarm by which the cluster has stopped for it.
+//! The finding that the disks of a majority were reverted.
 
 use super::{Finding, Severity};
 use crate::{ClusterFacts, MemberFacts};
-use cairn_common::text::{counted, shell_word};
+use cairn_common::{
+    alarms::{is_revert_alarm_id, revert_alarm_id},
+    text::{counted, shell_word},
+};
 use std::collections::BTreeSet;
-
-/// The upper half of the member id in that alarm. The lower half is that of the intact member's id.
-const REVERT_MARK: u64 = 0x4e7e_47ed;
-
-/// Returns the member id of the alarm CORRUPT that stops the cluster for this intact member.
-pub fn revert_alarm_id(intact_id: u64) -> u64 {
-    (REVERT_MARK << 32) | (intact_id & u64::from(u32::MAX))
-}
-
-/// Returns whether an alarm CORRUPT with this member id is a stop for an intact member.
-pub fn is_revert_alarm_id(id: u64) -> bool {
-    id >> 32 == REVERT_MARK
-}
 
 pub(super) fn parse_alarm_id(text: &str) -> Option<u64> {
     parse_id(text).filter(|id| is_revert_alarm_id(*id))
@@ -41,8 +31,10 @@ pub(super) fn stops(facts: &ClusterFacts) -> Vec<Finding> {
 fn stop(facts: &ClusterFacts, alarm_id: u64) -> Finding {
     let is_intact = |member: &&MemberFacts| parse_id(&member.id).map(revert_alarm_id) == Some(alarm_id);
     let alarm = format!("the alarm CORRUPT is on, with the member id {alarm_id:x}");
-    let Some(intact) = facts.members.iter().find(is_intact) else {
-        let cause = "the cluster is still stopped for a member that has left it.";
+    // A member that has the alarm has applied the entries of the others, so its disk was reverted too.
+    let lacks_alarm = |member: &&MemberFacts| member.revert_alarm_ids.is_empty();
+    let Some(intact) = facts.members.iter().find(is_intact).filter(lacks_alarm) else {
+        let cause = "the cluster is still stopped for a member that has left it, or has caught up.";
         return Finding::new("disks-reverted", Severity::Critical, cause)
             .measured(alarm)
             .then("Run `cairnctl alarm disarm`.");
@@ -62,7 +54,7 @@ fn stop(facts: &ClusterFacts, alarm_id: u64) -> Finding {
         false => format!("recover from only the directory of {name}: see `cairnctl recover --help`"),
     };
     finding.then(format!(
-        "To keep the writes of {name}, stop all members, and {recovery}. To give them up and keep those of the \
+        "To keep the writes of {name}, stop all members, and {recovery}. Accept the loss `missing-voters`. To give them up and keep those of the \
          others, run `cairnctl member remove {}`.",
         shell_word(name)
     ))

@@ -3,6 +3,7 @@
 
 use super::*;
 use crate::*;
+use cairn_common::alarms::revert_alarm_id;
 
 /// Returns the ids of the findings about three healthy members, after a change.
 fn ids(change: impl FnOnce(&mut ClusterFacts)) -> Vec<&'static str> {

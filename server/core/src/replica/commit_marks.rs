@@ -69,6 +69,11 @@ fn checksum_at(log: &dyn RaftLog, index: u64) -> Option<u32> {
 }
 
 impl<W, R> Replica<W, R> {
+    /// Returns whether this member's next messages may carry a mark, for which it may read an entry from the disk.
+    pub fn may_send_mark(&self) -> bool {
+        !self.marks.is_matched && !self.leads()
+    }
+
     /// Returns whether the entry that a peer has committed contradicts what this member has committed (invariant 2).
     pub fn has_lost(&self, mark: &CommitMark) -> bool {
         let raft = &self.node.raft;
@@ -150,7 +155,7 @@ impl<W, R> Replica<W, R> {
         use MessageKind::{AppendResponse, HeartbeatResponse, Propose, ReadIndex};
         // After `--force-new-cluster`, this member has committed the removal of the others, which their leader rightly
         // lacks. So only members get a mark, and only while no committed change of the membership waits to be applied.
-        if self.marks.is_matched || self.leads() || !self.unreported_changes.is_empty() {
+        if !self.may_send_mark() || !self.unreported_changes.is_empty() {
             return;
         }
         let raft = &self.node.raft;

@@ -9,6 +9,7 @@
 use super::{CLUSTER_ID, FatalError, RESTORE_ID, State, alarms::Alarms, members::Members, registering};
 use crate::{EntryId, LogIndex, Term, founders::Founders, history::History, registry::Registry};
 use bytes::Bytes;
+use cairn_common::alarms::is_revert_alarm_id;
 use cairn_engine::random::draw;
 use cairn_mvcc::SmallTree;
 use cairn_proto::etcdserverpb::AlarmType;
@@ -16,7 +17,8 @@ use prost::Message;
 
 impl State {
     /// Replaces the cluster's id, the members and the removed members, and ends the history. Alarms for lack of space
-    /// end, because the new members raise their own. Alarms for corruption stay, because the data is the same. Limits
+    /// end, because the new members raise their own. Alarms for corruption stay, because the data is the same. A stop
+    /// for reverted disks ends, because all new members have one history. Limits
     /// from a snapshot of etcd's format count their keys here, so that they apply from the first request.
     ///
     /// # Errors
@@ -37,7 +39,9 @@ impl State {
         // Members are restored one by one, so only their common state can give them a common id.
         let restore_id = draw(draw(index, term), batch.revision().cast_unsigned());
         batch.small_put(SmallTree::Meta, RESTORE_ID, Bytes::copy_from_slice(&restore_id.to_be_bytes()))?;
-        for alarm in self.cluster.alarms.list(AlarmType::Nospace as i32) {
+        let mut ended = self.cluster.alarms.list(AlarmType::None as i32);
+        ended.retain(|alarm| alarm.alarm() == AlarmType::Nospace || is_revert_alarm_id(alarm.member_id));
+        for alarm in ended {
             batch.small_delete(SmallTree::Alarm, &Alarms::key(alarm.member_id, alarm.alarm))?;
             self.cluster.alarms.clear(alarm.member_id, alarm.alarm);
         }

@@ -156,7 +156,8 @@ impl Stage for ReplicaStage {
 }
 
 impl ReplicaStage {
-    /// Returns whether the messages are few and small, and neither this member nor a sender is far behind.
+    /// Returns whether the messages are few and small, and neither this member nor a sender is far behind. A commit
+    /// mark may need an entry from the disk, to make it or to check it.
     fn is_short_turn(&self) -> bool {
         let last = self.shared.disk.wal.last_index();
         let is_recent = |index: u64| last <= index + RECENT_ENTRIES;
@@ -165,13 +166,16 @@ impl ReplicaStage {
             ReplicaMessage::Input(Input::Propose(all)) => Some(all.iter().map(|one| one.data.len()).sum()),
             ReplicaMessage::Input(Input::Read(_) | Input::Durable { .. }) => Some(0),
             ReplicaMessage::FromPeer { messages, .. } => {
-                let is_short = is_small(messages) && !messages.iter().any(|message| is_behind(message.from));
+                let may_read =
+                    |message: &PeerMessage| is_behind(message.from) || message.commit_mark.is_some();
+                let is_short = is_small(messages) && !messages.iter().any(may_read);
                 is_short.then(|| messages.iter().map(entry_bytes).sum())
             }
             _ => None,
         };
         is_recent(self.shared.raft.applied_index.load(Ordering::Relaxed))
             && is_small_batch(self.messages.iter().map(|message| size(message).unwrap_or(u32::MAX as usize)))
+            && !self.replica.may_send_mark()
             // A failpoint may sleep.
             && !failpoints::any_set()
     }

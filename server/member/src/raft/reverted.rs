@@ -10,12 +10,12 @@
 //! Never     compares entries: the replica does.
 
 use crate::state::{ReplicaMessage, shared::SharedState};
+use cairn_common::alarms::revert_alarm_id;
 use cairn_core::{
     Command, MemberId, RpcError,
     admission::ClientId,
     replica::message::{CommitMark, PeerMessage},
 };
-use cairn_insight::diagnosis::revert_alarm_id;
 use cairn_proto::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
 use std::{collections::BTreeMap, sync::Arc};
 use tokio::{sync::oneshot, task::JoinHandle};

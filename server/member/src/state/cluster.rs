@@ -14,8 +14,8 @@ use crate::{
     peer::{table::Peers, transport::headers::PeerIdentity},
     settings::live::LiveSettings,
 };
+use cairn_common::alarms::{is_revert_alarm_id, revert_alarm_id};
 use cairn_core::{ClusterId, MemberId, RpcError, Version, registry::Registry, state::ClusterView};
-use cairn_insight::diagnosis::{is_revert_alarm_id, revert_alarm_id};
 use cairn_proto::{errors, etcdserverpb as pb};
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};

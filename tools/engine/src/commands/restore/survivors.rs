@@ -12,6 +12,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use cairn_common::alarms::revert_alarm_id;
 use cairn_core::Command;
 use cairn_core::auth::{Auth, ROOT};
 use cairn_core::founders::name_of;
@@ -23,6 +24,7 @@ use cairn_engine::inspect::Store;
 use cairn_engine::snapshot::{RestoreTo, Snapshot, clone_store};
 use cairn_engine::wal::{LogPart, LogSurvey};
 use cairn_mvcc::{InspectedStore, SCHEMA, SmallTree};
+use cairn_proto::etcdserverpb::AlarmType;
 use cairn_proto::membershippb::Member;
 use cairn_restore::{Accepted, Loss, Plan, SourceEnd, users_of};
 use serde::Serialize;
@@ -63,6 +65,9 @@ struct Survivor {
     voters: [Vec<u64>; 2],
     #[serde(skip)]
     members: Vec<Member>,
+    /// The ids of the members for which its cluster has stopped, because they have entries that it lacks.
+    #[serde(skip)]
+    stopped_for: Vec<u64>,
     #[serde(skip)]
     auth: Auth,
     #[serde(skip)]
@@ -90,13 +95,16 @@ pub(super) struct Survivors {
     _rebuilt: Option<TempDir>,
     /// The ids of the voters whose directories were not read.
     missing_voters: BTreeSet<String>,
-    /// Whether the missing voters are a quorum, or the cluster was replaced.
+    /// Whether the missing voters are a quorum, a member was outvoted, or the cluster was replaced.
     may_have_lost_writes: bool,
     #[serde(skip)]
     lacks_quorum: bool,
     /// A directory records that `cairn init --from` has made a successor, whose writes none of them has.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     was_replaced: bool,
+    /// The ids of the members that reverted disks have outvoted.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    outvoted: BTreeSet<String>,
     /// Damage is among the reasons, and may have taken a revocation.
     #[serde(skip)]
     may_lack_revocations: bool,
@@ -163,6 +171,7 @@ impl Source for Survivors {
             let voters = self.missing_voters.iter().map(name).collect();
             losses.push(Loss::MissingVoters { voters, revision: Some(newest.revision) });
         }
+        losses.extend(self.outvoted.iter().map(|id| Loss::Outvoted { member: name(id) }));
         if self.was_replaced {
             losses.push(Loss::Replaced);
         }
@@ -261,6 +270,7 @@ impl Survivor {
         let cluster = state.cluster();
         let last = state.last_applied();
         let stored = InspectedStore::new(db.view())?;
+        let is_intact = |id: &u64| cluster.alarms.is_on(revert_alarm_id(*id), AlarmType::Corrupt);
         Ok(Survivor {
             dir,
             name: cluster.members.get(part.member_id).map_or("", name_of).to_owned(),
@@ -272,11 +282,21 @@ impl Survivor {
             lost_to_index: lost_end.map(|lost| lost.last_index),
             voters: [voters, cluster.members.voters_and_learners().0],
             members: cluster.members.iter().cloned().collect(),
+            stopped_for: cluster.members.iter().map(|member| member.id).filter(is_intact).collect(),
             auth: stored_auth(stored.small_scan(SmallTree::Auth)?)?,
             registry: stored_registry(&stored.small_scan(SmallTree::Meta)?)?,
             store_file: store.path().to_path_buf(),
             log,
         })
+    }
+
+    /// Returns whether it has committed an entry that `newest` lacks. Only reverted disks can cause that.
+    fn is_outvoted_by(&self, newest: &Survivor) -> bool {
+        let commit = self.log.hard_state.commit.min(self.index);
+        let term_in =
+            |log: &LogPart| log.entries.iter().find(|entry| entry.index == commit).map(|entry| entry.term);
+        let terms = term_in(&self.log).zip(term_in(&newest.log));
+        commit > newest.index || terms.is_some_and(|(own, other)| own != other)
     }
 
     /// Returns true if it has every write that this member has acknowledged.
@@ -412,6 +432,9 @@ impl Survivors {
             !damaged.is_empty() || survivors.iter().any(|survivor| survivor.lost_to_index.is_some());
         let may_lack_revocations = may_have_lost_writes && is_damage_a_reason;
         let suspended = if may_lack_revocations { suspension_of(&newest.auth).list() } else { Vec::new() };
+        let mut outvoted = BTreeSet::from_iter(newest.stopped_for.iter().map(|id| format!("{id:x}")));
+        let ahead = survivors.iter().filter(|survivor| survivor.is_outvoted_by(newest));
+        outvoted.extend(ahead.map(|survivor| survivor.member_id.clone()));
         Ok(Survivors {
             survivors,
             may_lack_revocations,
@@ -421,7 +444,8 @@ impl Survivors {
             history_lost: false,
             _rebuilt: None,
             missing_voters,
-            may_have_lost_writes,
+            may_have_lost_writes: may_have_lost_writes || !outvoted.is_empty(),
+            outvoted,
             lacks_quorum: may_have_lost_writes,
             was_replaced: false,
             root_password: None,
