@@ -49,12 +49,12 @@ async fn expect_stop(operator: &Operator) {
 }
 
 /// That loses the intact member's writes, which the operator must accept. The new cluster then serves.
-async fn recover_from_the_majority(operator: &Operator, reverted: &[Server]) {
+async fn recover_from_the_majority(operator: &Operator, sources: &[Server]) {
     let mut new = Server::idle(Program::cairn());
     let mut words = vec!["recover".to_owned(), "--name=test".to_owned()];
     words.push(format!("--initial-advertise-peer-urls={}", new.peer_url()));
     words.push(format!("--data-dir={}", new.data_dir().display()));
-    words.extend(reverted.iter().map(|server| server.data_dir().display().to_string()));
+    words.extend(sources.iter().map(|server| server.data_dir().display().to_string()));
     let mut words = Vec::from_iter(words.iter().map(String::as_str));
     let refused = operator.run(&words);
     assert!(refused.code != 0 && refused.err.contains("writes that only m2 has"), "{}", refused.err);
@@ -86,6 +86,10 @@ async fn reverted_disks_stop_the_cluster_until_an_operator_gives_the_intact_memb
     }
     start_all(&mut servers[..2]).await;
     write(&majority, "/later/", LATER_WRITES);
+    // No alarm has been raised yet, so only the WALs show the conflict.
+    stop_all(&mut servers[..2]).await;
+    recover_from_the_majority(&majority, &servers).await;
+    start_all(&mut servers[..2]).await;
 
     servers[2].begin();
     expect_stop(&majority).await;

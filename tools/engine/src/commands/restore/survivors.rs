@@ -22,7 +22,7 @@ use cairn_core::state::{stored_auth, stored_registry};
 use cairn_engine::Options;
 use cairn_engine::inspect::Store;
 use cairn_engine::snapshot::{RestoreTo, Snapshot, clone_store};
-use cairn_engine::wal::{LogPart, LogSurvey};
+use cairn_engine::wal::{Entry, LogBase, LogInspector, LogPart, LogSurvey};
 use cairn_mvcc::{InspectedStore, SCHEMA, SmallTree};
 use cairn_proto::etcdserverpb::AlarmType;
 use cairn_proto::membershippb::Member;
@@ -45,6 +45,9 @@ use crate::outcome::{Failure, Outcome};
 use crate::output::FactList;
 use crate::target::{self, NewDataDir};
 use cairn_cli::progress::{Progress, ProgressUnit};
+
+/// Two histories are compared at this many entries before a commit index. One would do, unless it is an empty entry.
+const ENTRIES_COMPARED: u64 = 64;
 
 /// A member as its files show it, with its whole WAL applied.
 #[derive(Serialize)]
@@ -74,6 +77,9 @@ struct Survivor {
     registry: Registry,
     #[serde(skip)]
     store_file: PathBuf,
+    /// The directory of its WAL, and the first index that can be read there.
+    #[serde(skip)]
+    wal: Option<(PathBuf, u64)>,
     /// The entries after that store.
     #[serde(skip)]
     log: LogPart,
@@ -251,6 +257,7 @@ impl Survivor {
 
     fn new(store: &Store, log: LogPart, paths: &MemberPaths, dir: String) -> Outcome<Survivor> {
         let survey = paths.log.as_ref().and_then(|log| LogSurvey::read(&*paths.vfs, log).ok());
+        let wal = paths.log.clone().zip(survey.as_ref().map(|survey| survey.first_index));
         let lost_end = survey.and_then(|survey| survey.lost_end);
         let mut part = log.clone();
         let mut progress =
@@ -286,17 +293,39 @@ impl Survivor {
             auth: stored_auth(stored.small_scan(SmallTree::Auth)?)?,
             registry: stored_registry(&stored.small_scan(SmallTree::Meta)?)?,
             store_file: store.path().to_path_buf(),
+            wal,
             log,
         })
     }
 
-    /// Returns whether it has committed an entry that `newest` lacks. Only reverted disks can cause that.
+    /// Returns whether it has committed an entry that `newest` lacks. Only reverted disks can cause that. Entries that
+    /// either WAL has released show nothing.
     fn is_outvoted_by(&self, newest: &Survivor) -> bool {
-        let commit = self.log.hard_state.commit.min(self.index);
-        let term_in =
-            |log: &LogPart| log.entries.iter().find(|entry| entry.index == commit).map(|entry| entry.term);
-        let terms = term_in(&self.log).zip(term_in(&newest.log));
-        commit > newest.index || terms.is_some_and(|(own, other)| own != other)
+        // The WAL records its commit index late, but a checkpoint has only committed entries.
+        let commit = self.log.hard_state.commit.max(self.log.base.index).min(self.index);
+        if commit > newest.index {
+            return true;
+        }
+        let Some(((own_dir, own_first), (other_dir, other_first))) =
+            self.wal.as_ref().zip(newest.wal.as_ref())
+        else {
+            return false;
+        };
+        let first = commit.saturating_sub(ENTRIES_COMPARED).max(*own_first).max(*other_first).max(1);
+        let own = self.entries_from(own_dir, first);
+        let others = newest.entries_from(other_dir, first);
+        // Reverted members may have used a term again. Each founder encodes the first changes of the members by itself.
+        let differ = |(own, other): (&Entry, &Entry)| {
+            own.term != other.term || (own.kind == REQUEST && own.data != other.data)
+        };
+        own.iter().take_while(|entry| entry.index <= commit).zip(&others).any(differ)
+    }
+
+    /// Returns no entry if the WAL in `dir` cannot be read from `first` on.
+    fn entries_from(&self, dir: &Path, first: u64) -> Vec<Entry> {
+        let base = LogBase { index: first - 1, ..self.log.base };
+        let wal = LogInspector::open_after(&*vfs(), dir, base.index, || Ok(None));
+        wal.and_then(|wal| LogPart::behind(&wal, base)).map(|part| part.entries).unwrap_or_default()
     }
 
     /// Returns true if it has every write that this member has acknowledged.
@@ -433,7 +462,12 @@ impl Survivors {
         let may_lack_revocations = may_have_lost_writes && is_damage_a_reason;
         let suspended = if may_lack_revocations { suspension_of(&newest.auth).list() } else { Vec::new() };
         let mut outvoted = BTreeSet::from_iter(newest.stopped_for.iter().map(|id| format!("{id:x}")));
-        let ahead = survivors.iter().filter(|survivor| survivor.is_outvoted_by(newest));
+        // A member that has the alarm itself has caught up, because its disk was reverted too.
+        let has_caught_up = |id: &String| {
+            survivors.iter().any(|survivor| survivor.member_id == *id && !survivor.stopped_for.is_empty())
+        };
+        outvoted.retain(|id| !has_caught_up(id));
+        let ahead = survivors[1..].iter().filter(|survivor| survivor.is_outvoted_by(newest));
         outvoted.extend(ahead.map(|survivor| survivor.member_id.clone()));
         Ok(Survivors {
             survivors,
