@@ -86,8 +86,9 @@ async fn no_command_restores_a_backup_with_a_loss_that_was_not_accepted() {
     tool.ok("backup held").await;
     tool.put("k later").await;
     tool.ok("role add later").await;
-    tool.put("k last").await;
+    let last = tool.put("k last").await;
     tool.wait_until_saved("users").await;
+    tool.wait_until_saved("rivalled").await;
     for backup in backups {
         backup.stop();
     }
@@ -113,6 +114,7 @@ async fn no_command_restores_a_backup_with_a_loss_that_was_not_accepted() {
             row("mixed", "other-snapshot", "x-xx--x"),
             row("rivalled", "other-snapshot", "xxxx--x"),
             row(format!("users --to={point}"), "newer-users", "xx----x"),
+            row(format!("rivalled --to={last}"), "revocations", "xx----x"),
             row(
                 format!("lines --line={}", line.as_str().expect("an id")),
                 "later-writes,revocations",

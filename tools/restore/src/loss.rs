@@ -322,13 +322,13 @@ impl fmt::Display for Loss {
                 write_differences(f, differences)
             }
             Loss::OtherUsers { place, newest, differences } => {
-                write!(f, "the users in {place} are left out. They differ from those in {newest}:")?;
+                write!(f, "the users in {place} are left out. Those in {newest} lack these changes:")?;
                 write_differences(f, differences)
             }
             Loss::UnreadRevocations => write!(
                 f,
-                "the backup has later changes that cannot be read, or are in another timeline.\n\
-                 A certificate, CA, role or password that they revoked may work again.\n\
+                "the backup has later changes that cannot be read, or are in another timeline or a snapshot.\n\
+                 A user, certificate, CA, role or password that they revoked may work again.\n\
                  If they turned authentication on, it is off again."
             ),
             Loss::DamagedRevocations { is_auth_enabled: true } => write!(

@@ -62,8 +62,8 @@ impl Plan {
                 Loss::NewerUsers { place, differences }
             });
         }
-        for other in self.later_users.iter().filter(|other| !self.is_superseded(other)) {
-            let differences = compare_users(&newest.users, &other.users);
+        for other in &self.later_users {
+            let differences = self.changes_left_out(other, &newest.users);
             if !differences.is_empty() {
                 let place = other.place.clone();
                 losses.push(Loss::OtherUsers { place, newest: newest.place.clone(), differences });
@@ -92,6 +92,21 @@ impl Plan {
     fn newest_users(&self) -> Option<&LaterUsers> {
         let candidates = self.later_users.iter().filter(|later| later.users.revision >= self.users.revision);
         candidates.max_by_key(|later| (later.cluster_id == self.end.cluster_id, later.users.revision))
+    }
+
+    /// Returns what the `newest` users lack of another state.
+    fn changes_left_out(&self, other: &LaterUsers, newest: &UsersStep) -> Vec<UserDifference> {
+        if !self.is_superseded(other) {
+            return compare_users(newest, &other.users);
+        }
+        if other.cluster_id != self.end.cluster_id || other.users.revision <= self.users.revision {
+            return Vec::new();
+        }
+        // A reverted or cloned disk has the id of the source too, and may count more changes without having these.
+        let kept = compare_users(&self.users, newest);
+        let mut changes = compare_users(&self.users, &other.users);
+        changes.retain(|change| !kept.contains(change));
+        changes
     }
 
     /// Returns whether another state of the same cluster has more changes.
@@ -233,6 +248,14 @@ mod tests {
         let accepted =
             plan.accept(&[LossName::OlderUsers, LossName::NewerUsers], "restore").expect("both are named");
         assert_eq!(*accepted.users(), UsersStep { revision: 9, ..store });
+    }
+
+    #[test]
+    fn a_reverted_store_with_more_changes_hides_no_deletion_in_the_backup() {
+        let point = state(false, 5, &["fired:f"]);
+        let plan =
+            plan_of(&point, &[(SOURCE, &state(false, 6, &[])), (SOURCE, &state(false, 7, &["fired:f"]))]);
+        assert!(refusal(&plan, &[LossName::OlderUsers]).contains("user fired was deleted"));
     }
 
     #[test]

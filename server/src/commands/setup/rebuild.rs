@@ -252,6 +252,8 @@ impl StoreRebuild<'_> {
         command.arg("--plan-dir").arg(&dir.0);
         source::run(command)?;
         let plan: Plan = dir.read_json(PLAN_FILE)?;
+        // It has the key of the source's CA, which the machine of a copy must not keep.
+        dir.remove(PLAN_FILE)?;
         if let Some(saved) = plan.authority.as_ref().filter(|_| !self.flags.copy) {
             CaFiles::new(&saved.certificates, &saved.keys).restore(&dir)?;
         }

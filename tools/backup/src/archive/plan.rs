@@ -12,22 +12,27 @@ use crate::{
 };
 use bytes::Bytes;
 use cairn_core::mirror::UsersStep;
-use cairn_restore::{LaterUsers, Loss, Plan, SourceEnd};
+use cairn_restore::{LaterUsers, Loss, Plan, Rivalry, SourceEnd};
 use prost::Message as _;
 
 /// # Errors
 /// If the target fails, or the users cannot be decoded.
 pub async fn plan_point(reader: &BackupReader, point: &RestorePoint) -> Result<Plan> {
     let mut losses = Vec::new();
+    let snapshots = compare_with_snapshots(reader);
+    let is_later =
+        |loss: &Loss| matches!(loss, Loss::OtherSnapshot { rivalry: Rivalry::HigherRevision(_), .. });
+    // Naming a point gives up the writes in such a snapshot, but not its changes of users.
+    let skips_later_snapshot = reader.goal().is_some() && snapshots.iter().any(is_later);
     if reader.goal().is_none() {
-        losses.extend(compare_with_snapshots(reader));
+        losses.extend(snapshots);
         if reader.has_later_line && reader.highest_revision() > reader.listed_end.revision {
             losses.push(Loss::LaterTimeline { revision: reader.highest_revision() });
         }
     }
     let trust = RestoredTrust::read(reader, point).await?;
     // Even a cluster without authentication may have turned it on in those objects.
-    if trust.has_unread_objects {
+    if trust.has_unread_objects || skips_later_snapshot {
         losses.push(Loss::UnreadRevocations);
     }
     if point.is_in_doubt {
