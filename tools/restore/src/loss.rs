@@ -213,7 +213,9 @@ impl Loss {
             Loss::MissingVoters { .. } => {
                 "To avoid that, name their directories too, or restore a continuous backup that ends later."
             }
-            Loss::Outvoted { .. } => "To keep them, name only its directory, and accept `missing-voters`.",
+            Loss::Outvoted { .. } => {
+                "A recovery keeps only one history. For that member's, name only its directory, and accept `missing-voters`."
+            }
             Loss::Replaced => "To avoid that, recover that cluster, or restore its backup.",
             Loss::LaterTimeline { .. } => {
                 "To restore that timeline instead, see `cairnctl backup list` and --line."
@@ -238,7 +240,7 @@ impl Loss {
                 "Restore from that state instead, or repeat the changes that you want after the restore."
             }
             Loss::UnreadRevocations => {
-                "To avoid that, restore from the newest timeline, with the identities of all its objects. A \
+                "To avoid that, restore the newest timeline or snapshot, with the identities of all its objects. A \
                  timeline of an unrelated cluster does not matter."
             }
             Loss::SavedLate => {
@@ -283,7 +285,7 @@ impl fmt::Display for Loss {
             Loss::Outvoted { member } => {
                 write!(
                     f,
-                    "the disks of a majority were reverted, and the writes that only {member} has are left out."
+                    "reverted disks have split the history, and the writes that only {member} has are left out."
                 )
             }
             Loss::LaterTimeline { revision } => {

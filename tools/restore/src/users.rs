@@ -105,7 +105,16 @@ impl Plan {
         // A reverted or cloned disk has the id of the source too, and may count more changes without having these.
         let kept = compare_users(&self.users, newest);
         let mut changes = compare_users(&self.users, &other.users);
-        changes.retain(|change| !kept.contains(change));
+        let since = compare_users(&other.users, newest);
+        changes.retain(|change| match change {
+            // Without these, nobody has more access.
+            UserDifference::UserAdded { .. }
+            | UserDifference::RoleAdded { .. }
+            | UserDifference::RoleGranted { .. } => false,
+            // Both states may have changed a role, each in its own way.
+            UserDifference::PermissionsChanged { .. } => since.contains(change),
+            _ => !kept.contains(change),
+        });
         changes
     }
 

@@ -20,8 +20,9 @@ use prost::Message as _;
 pub async fn plan_point(reader: &BackupReader, point: &RestorePoint) -> Result<Plan> {
     let mut losses = Vec::new();
     let snapshots = compare_with_snapshots(reader);
-    let is_later =
-        |loss: &Loss| matches!(loss, Loss::OtherSnapshot { rivalry: Rivalry::HigherRevision(_), .. });
+    let is_later = |loss: &Loss| {
+        matches!(loss, Loss::OtherSnapshot { rivalry: Rivalry::HigherRevision(_) | Rivalry::SavedLater, .. })
+    };
     // Naming a point gives up the writes in such a snapshot, but not its changes of users.
     let skips_later_snapshot = reader.goal().is_some() && snapshots.iter().any(is_later);
     if reader.goal().is_none() {

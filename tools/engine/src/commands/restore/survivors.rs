@@ -462,6 +462,7 @@ impl Survivors {
         let may_lack_revocations = may_have_lost_writes && is_damage_a_reason;
         let suspended = if may_lack_revocations { suspension_of(&newest.auth).list() } else { Vec::new() };
         let mut outvoted = BTreeSet::from_iter(newest.stopped_for.iter().map(|id| format!("{id:x}")));
+        let was_reverted = !outvoted.is_empty();
         // A member that has the alarm itself has caught up, because its disk was reverted too.
         let has_caught_up = |id: &String| {
             survivors.iter().any(|survivor| survivor.member_id == *id && !survivor.stopped_for.is_empty())
@@ -478,7 +479,7 @@ impl Survivors {
             history_lost: false,
             _rebuilt: None,
             missing_voters,
-            may_have_lost_writes: may_have_lost_writes || !outvoted.is_empty(),
+            may_have_lost_writes: may_have_lost_writes || was_reverted || !outvoted.is_empty(),
             outvoted,
             lacks_quorum: may_have_lost_writes,
             was_replaced: false,
@@ -516,6 +517,13 @@ impl Survivors {
         }
         if !self.missing_voters.is_empty() {
             facts.add("missing voters", Vec::from_iter(self.missing_voters.iter().cloned()).join(", "));
+        }
+        for survivor in &self.survivors {
+            if newest.wal.as_ref().is_some_and(|(_, first)| *first > survivor.index + 1) {
+                let why =
+                    "it is too far behind. If the other disks were reverted, it has writes that they lack";
+                facts.add("not compared", format!("{}: {why}", survivor.dir));
+            }
         }
         if !self.may_have_lost_writes {
             facts.add("may be lost", "nothing: every acknowledged write reached one of these members");
