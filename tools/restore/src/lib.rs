@@ -8,6 +8,7 @@
 //! Holds     only [`Plan::accept`] makes an [`Accepted`], which every step that builds a store requires.
 //! Never     prints, or opens a file.
 
+mod encoded;
 mod loss;
 mod users;
 
@@ -21,6 +22,7 @@ use std::{
     num::NonZeroU64,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
+use users::KnownUsers;
 
 /// `cairnctl` writes the plan to this file in its `--plan-dir`.
 pub const PLAN_FILE: &str = "plan.json";
@@ -83,6 +85,13 @@ pub struct Refusal {
 }
 
 impl Plan {
+    /// Chooses the newest users, or else those of the restore point.
+    pub fn choose_users(&self, takes_newest: bool) -> UserChoice {
+        let known =
+            KnownUsers { point: &self.users, later: &self.later_users, cluster_id: self.end.cluster_id };
+        known.choose(takes_newest)
+    }
+
     /// `command` is the operator's command line, which a refusal prints with the missing names.
     ///
     /// # Errors
@@ -166,22 +175,6 @@ pub fn bump_by_clock(revision: i64, highest: i64, now: SystemTime) -> NonZeroU64
     // Whole steps keep the clock's last digits, so that two restores differ even if the source is ahead of the clock.
     let first = by_clock.saturating_add(least.saturating_sub(by_clock).next_multiple_of(BUMP_STEP.get()));
     NonZeroU64::new(first - revision.unsigned_abs()).expect("the first revision is a step above the source's")
-}
-
-/// Serializes a protobuf message as its bytes.
-mod encoded {
-    use prost::Message;
-    use serde::{Deserialize as _, Deserializer, Serializer, de::Error as _};
-
-    pub(crate) fn serialize<S: Serializer>(message: &impl Message, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(message.encode_to_vec())
-    }
-
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>, M: Message + Default>(
-        from: D,
-    ) -> Result<M, D::Error> {
-        M::decode(&Vec::<u8>::deserialize(from)?[..]).map_err(D::Error::custom)
-    }
 }
 
 #[cfg(test)]

@@ -8,10 +8,7 @@
 //!              passes for a later one.
 //! Never     puts a password hash into a difference.
 
-use crate::{
-    Plan,
-    loss::{Loss, UserDifference},
-};
+use crate::loss::{Loss, UserDifference};
 use cairn_common::syntax::escape_bytes;
 use cairn_core::{
     auth::{Auth, ROOT},
@@ -46,10 +43,18 @@ pub fn users_of(auth: &Auth) -> UsersStep {
     }
 }
 
-impl Plan {
+/// The states of the users that a plan knows of.
+pub(crate) struct KnownUsers<'a> {
+    pub point: &'a UsersStep,
+    pub later: &'a [LaterUsers],
+    /// The id of the source's cluster.
+    pub cluster_id: u64,
+}
+
+impl KnownUsers<'_> {
     /// Chooses the newest users, or else those of the restore point.
-    pub fn choose_users(&self, takes_newest: bool) -> UserChoice {
-        let point = &self.users;
+    pub(crate) fn choose(&self, takes_newest: bool) -> UserChoice {
+        let point = self.point;
         let of_source = LaterUsers { place: "the source".to_owned(), cluster_id: 0, users: point.clone() };
         let newest = self.newest_users().unwrap_or(&of_source);
         let mut losses = Vec::new();
@@ -62,7 +67,7 @@ impl Plan {
                 Loss::NewerUsers { place, differences }
             });
         }
-        for other in &self.later_users {
+        for other in self.later {
             let differences = self.changes_left_out(other, &newest.users);
             if !differences.is_empty() {
                 let place = other.place.clone();
@@ -70,8 +75,7 @@ impl Plan {
             }
         }
 
-        let states =
-            || [&newest.users, point].into_iter().chain(self.later_users.iter().map(|later| &later.users));
+        let states = || [&newest.users, point].into_iter().chain(self.later.iter().map(|later| &later.users));
         let enabled = states().any(|state| state.enabled);
         let revision = states().map(|state| state.revision).max().unwrap_or_default();
         if losses.is_empty() && enabled == point.enabled && revision == point.revision {
@@ -90,8 +94,8 @@ impl Plan {
     /// Only the states of one cluster follow from each other. A store that an earlier restore has made counts more
     /// changes, but it may have undone some. So the source's own cluster comes first.
     fn newest_users(&self) -> Option<&LaterUsers> {
-        let candidates = self.later_users.iter().filter(|later| later.users.revision >= self.users.revision);
-        candidates.max_by_key(|later| (later.cluster_id == self.end.cluster_id, later.users.revision))
+        let candidates = self.later.iter().filter(|later| later.users.revision >= self.point.revision);
+        candidates.max_by_key(|later| (later.cluster_id == self.cluster_id, later.users.revision))
     }
 
     /// Returns what the `newest` users lack of another state.
@@ -99,12 +103,12 @@ impl Plan {
         if !self.is_superseded(other) {
             return compare_users(newest, &other.users);
         }
-        if other.cluster_id != self.end.cluster_id || other.users.revision <= self.users.revision {
+        if other.cluster_id != self.cluster_id || other.users.revision <= self.point.revision {
             return Vec::new();
         }
         // A reverted or cloned disk has the id of the source too, and may count more changes without having these.
-        let kept = compare_users(&self.users, newest);
-        let mut changes = compare_users(&self.users, &other.users);
+        let kept = compare_users(self.point, newest);
+        let mut changes = compare_users(self.point, &other.users);
         let since = compare_users(&other.users, newest);
         changes.retain(|change| match change {
             // Without these, nobody has more access.
@@ -120,7 +124,7 @@ impl Plan {
 
     /// Returns whether another state of the same cluster has more changes.
     fn is_superseded(&self, state: &LaterUsers) -> bool {
-        let mut of_cluster = self.later_users.iter().filter(|other| other.cluster_id == state.cluster_id);
+        let mut of_cluster = self.later.iter().filter(|other| other.cluster_id == state.cluster_id);
         of_cluster.any(|other| other.users.revision > state.users.revision)
     }
 }
@@ -194,7 +198,7 @@ fn pair_by_name<'a, T>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{LossName, SourceEnd};
+    use crate::{LossName, Plan, SourceEnd};
 
     const SOURCE: u64 = 1;
 
