@@ -112,6 +112,8 @@ fn add_authority(dir: Option<&PkiDir>, batch: Option<&mut ChangeBatch>) -> Outco
     let Some(batch) = batch else { return Ok(()) };
     let updates = batch.steps.iter_mut().chain(&mut batch.state);
     for access in updates.filter_map(|update| update.access.as_mut()) {
+        // The end of an abort changes both files. Between the two, the key of the aborted CA would look like a new one.
+        let _lock = dir.lock()?;
         let ca = CaFiles::read(dir)?;
         access.authority_certificates = ca.certificates.into();
         access.authority_keys = Bytes::from_owner(ca.keys);
