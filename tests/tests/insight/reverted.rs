@@ -48,8 +48,8 @@ async fn expect_stop(operator: &Operator) {
     }
 }
 
-/// That loses the intact member's writes, which the operator must accept. The new cluster then serves.
-async fn recover_from_the_majority(operator: &Operator, sources: &[Server]) {
+/// That loses the writes of one history, which the operator must accept. The new cluster then serves.
+async fn recover_with_a_loss(operator: &Operator, sources: &[Server]) {
     let mut new = Server::idle(Program::cairn());
     let mut words = vec!["recover".to_owned(), "--name=test".to_owned()];
     words.push(format!("--initial-advertise-peer-urls={}", new.peer_url()));
@@ -57,7 +57,8 @@ async fn recover_from_the_majority(operator: &Operator, sources: &[Server]) {
     words.extend(sources.iter().map(|server| server.data_dir().display().to_string()));
     let mut words = Vec::from_iter(words.iter().map(String::as_str));
     let refused = operator.run(&words);
-    assert!(refused.code != 0 && refused.err.contains("writes that only m2 has"), "{}", refused.err);
+    // Either history may have the higher term, so the refusal may name either side.
+    assert!(refused.code != 0 && refused.err.contains("have split the history"), "{}", refused.err);
     words.push("--accept-loss=later-writes");
     assert_eq!(operator.run(&words).code, 0);
     new.restart().await;
@@ -88,14 +89,14 @@ async fn reverted_disks_stop_the_cluster_until_an_operator_gives_the_intact_memb
     write(&majority, "/later/", LATER_WRITES);
     // No alarm has been raised yet, so only the WALs show the conflict.
     stop_all(&mut servers[..2]).await;
-    recover_from_the_majority(&majority, &servers).await;
+    recover_with_a_loss(&majority, &servers).await;
     start_all(&mut servers[..2]).await;
 
     servers[2].begin();
     expect_stop(&majority).await;
     majority.screen(&["doctor"]);
     stop_all(&mut servers[..2]).await;
-    recover_from_the_majority(&majority, &servers[..2]).await;
+    recover_with_a_loss(&majority, &servers[..2]).await;
     servers[..2].iter_mut().for_each(Server::begin);
     expect_stop(&majority).await;
 
