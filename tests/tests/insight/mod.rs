@@ -150,3 +150,22 @@ async fn fill(client: &Client, puts: impl Iterator<Item = pb::PutRequest>) {
         client.kv.clone().txn(txn).await.expect("written");
     }
 }
+
+/// Writes until these members have dropped the part of the Raft log that an absent one needs.
+async fn outrun_absent_member(servers: &[Server]) {
+    // A leader sends this many messages ahead.
+    const MESSAGES_IN_FLIGHT: usize = 512;
+    let mut client = servers[0].client().await;
+    for _ in 0..=MESSAGES_IN_FLIGHT {
+        client.kv.put(put("other", 1)).await.expect("put");
+    }
+    for _ in 0..4 {
+        for bytes in [[1 << 20; 8], [1; 8]].concat() {
+            client.kv.put(put("other", bytes)).await.expect("put");
+        }
+        for server in servers {
+            let mut maintenance = server.client().await.maintenance;
+            maintenance.defragment(pb::DefragmentRequest {}).await.expect("a checkpoint");
+        }
+    }
+}

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Two of three real members return to snapshots of their disks, and write on before the intact one is back.
 
-use super::Operator;
+use super::{Operator, outrun_absent_member};
 use cairn_tests::server::{Program, Server};
 use serde_json::Value;
 use std::{fs, process::Command};
@@ -9,6 +9,8 @@ use std::{fs, process::Command};
 const LOST_WRITES: usize = 3;
 /// The majority passes the revision of the intact member, so the comparison at its start finds other data.
 const LATER_WRITES: usize = 8;
+/// Either history may have the higher term, so the refusal may name either side.
+const SPLIT: &str = "have split the history";
 
 async fn stop_all(servers: &mut [Server]) {
     for server in servers.iter_mut().rev() {
@@ -49,7 +51,7 @@ async fn expect_stop(operator: &Operator) {
 }
 
 /// That loses the writes of one history, which the operator must accept. The new cluster then serves.
-async fn recover_with_a_loss(operator: &Operator, sources: &[Server]) {
+async fn recover_with_a_loss(operator: &Operator, sources: &[Server], reason: &str) {
     let mut new = Server::idle(Program::cairn());
     let mut words = vec!["recover".to_owned(), "--name=test".to_owned()];
     words.push(format!("--initial-advertise-peer-urls={}", new.peer_url()));
@@ -57,20 +59,18 @@ async fn recover_with_a_loss(operator: &Operator, sources: &[Server]) {
     words.extend(sources.iter().map(|server| server.data_dir().display().to_string()));
     let mut words = Vec::from_iter(words.iter().map(String::as_str));
     let refused = operator.run(&words);
-    // Either history may have the higher term, so the refusal may name either side.
-    assert!(refused.code != 0 && refused.err.contains("have split the history"), "{}", refused.err);
+    assert!(refused.code != 0 && refused.err.contains(reason), "{}", refused.err);
     words.push("--accept-loss=later-writes");
     assert_eq!(operator.run(&words).code, 0);
     new.restart().await;
     Operator::of(std::slice::from_ref(&new)).ok(&["put", "k", "v"]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn reverted_disks_stop_the_cluster_until_an_operator_gives_the_intact_member_up() {
-    let program = Program::cairn().arg("--heartbeat-interval=30").arg("--election-timeout=300");
+/// Returns two running members whose disks were reverted, and the intact one, which is stopped.
+async fn revert_majority(program: Program) -> Vec<Server> {
+    let program = program.arg("--heartbeat-interval=30").arg("--election-timeout=300");
     let mut servers = Vec::from_iter((0..3).map(|_| Server::idle(program.clone())));
     Server::found_cluster(&mut servers).await;
-    let majority = Operator::of(&servers[..2]);
     let intact = Operator::of(&servers[2..]);
     let snapshot_of = |server: &Server| server.data_dir().with_extension("snapshot");
     stop_all(&mut servers).await;
@@ -86,17 +86,34 @@ async fn reverted_disks_stop_the_cluster_until_an_operator_gives_the_intact_memb
         fs::rename(snapshot_of(server), server.data_dir()).expect("the test owns it");
     }
     start_all(&mut servers[..2]).await;
+    servers
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recovery_refuses_a_member_that_is_too_far_behind_to_compare() {
+    let mut servers = revert_majority(Program::cairn().arg("--snapshot-catchup-entries=1")).await;
+    let majority = Operator::of(&servers[..2]);
+    outrun_absent_member(&servers[..2]).await;
+    stop_all(&mut servers[..2]).await;
+    recover_with_a_loss(&majority, &servers, "m2 is too far behind").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reverted_disks_stop_the_cluster_until_an_operator_gives_the_intact_member_up() {
+    let mut servers = revert_majority(Program::cairn()).await;
+    let majority = Operator::of(&servers[..2]);
+    let intact = Operator::of(&servers[2..]);
     write(&majority, "/later/", LATER_WRITES);
     // No alarm has been raised yet, so only the WALs show the conflict.
     stop_all(&mut servers[..2]).await;
-    recover_with_a_loss(&majority, &servers).await;
+    recover_with_a_loss(&majority, &servers, SPLIT).await;
     start_all(&mut servers[..2]).await;
 
     servers[2].begin();
     expect_stop(&majority).await;
     majority.screen(&["doctor"]);
     stop_all(&mut servers[..2]).await;
-    recover_with_a_loss(&majority, &servers[..2]).await;
+    recover_with_a_loss(&majority, &servers[..2], SPLIT).await;
     servers[..2].iter_mut().for_each(Server::begin);
     expect_stop(&majority).await;
 

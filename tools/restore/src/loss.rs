@@ -22,6 +22,10 @@ pub enum Loss {
     Outvoted {
         member: String,
     },
+    /// The newest directory has released the entries that would show whether this member was outvoted.
+    NotCompared {
+        member: String,
+    },
     /// The source is a continuous backup, and another of its timelines has gone further.
     LaterTimeline {
         revision: i64,
@@ -188,6 +192,7 @@ impl Loss {
             Loss::MissingVoters { .. } => LossName::MissingVoters,
             Loss::Replaced
             | Loss::Outvoted { .. }
+            | Loss::NotCompared { .. }
             | Loss::LaterTimeline { .. }
             | Loss::LaterBackup { .. } => LossName::LaterWrites,
             Loss::OldStore { .. } | Loss::UnreadStore { .. } => LossName::OldStore,
@@ -215,6 +220,10 @@ impl Loss {
             }
             Loss::Outvoted { .. } => {
                 "A recovery keeps only one history. For that member's, name only its directory, and accept `missing-voters`."
+            }
+            Loss::NotCompared { .. } => {
+                "If no disk was reverted, that member has no such writes. If one was, and you want that member's history, \
+                 name only its directory, and accept `missing-voters`."
             }
             Loss::Replaced => "To avoid that, recover that cluster, or restore its backup.",
             Loss::LaterTimeline { .. } => {
@@ -288,6 +297,11 @@ impl fmt::Display for Loss {
                     "reverted disks have split the history, and the writes that only {member} has are left out."
                 )
             }
+            Loss::NotCompared { member } => write!(
+                f,
+                "{member} is too far behind to be compared with the newest member.\n\
+                 If the other disks were reverted to an earlier state, the writes that only {member} has are left out."
+            ),
             Loss::LaterTimeline { revision } => {
                 write!(f, "another timeline of the backup ends later, at the higher revision {revision}.")
             }

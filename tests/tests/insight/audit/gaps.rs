@@ -6,8 +6,9 @@
 
 use super::{
     Operator, Server, assert_denies, assert_doubts, audited, count_deletions, delete_key, files_of, log_of,
-    log_path, put, until, with_files,
+    log_path, until, with_files,
 };
+use crate::insight::outrun_absent_member;
 use cairn_proto::etcdserverpb as pb;
 use cairn_tests::clock::WallClock;
 use jiff::{SignedDuration, Timestamp};
@@ -129,30 +130,6 @@ async fn a_clock_that_steps_makes_no_gap_and_no_claim_about_a_time_before_the_lo
     assert_doubts(&operator.with(&format!("--since={before_start}")), "other", "a log begins only at ");
 }
 
-/// Writes until these members have dropped the part of the Raft log that a frozen one needs.
-async fn outrun_frozen_member(servers: &[Server]) {
-    // A leader sends this many messages ahead.
-    const MESSAGES_IN_FLIGHT: usize = 512;
-    let mut client = servers[0].client().await;
-    for _ in 0..=MESSAGES_IN_FLIGHT {
-        client.kv.put(put("other", 1)).await.expect("put");
-    }
-    for _ in 0..4 {
-        for bytes in [[1 << 20; 8], [1; 8]].concat() {
-            client.kv.put(put("other", bytes)).await.expect("put");
-        }
-        for server in servers {
-            server
-                .client()
-                .await
-                .maintenance
-                .defragment(pb::DefragmentRequest {})
-                .await
-                .expect("a checkpoint");
-        }
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_leaves_no_gap_and_a_removed_member_is_missed() {
     let program = audited(&["--snapshot-catchup-entries=1", "--audit-log-level=deletes"]);
@@ -162,7 +139,7 @@ async fn a_snapshot_leaves_no_gap_and_a_removed_member_is_missed() {
     delete_key(&Operator::of(&servers[2..]));
     servers[2].signal(Signal::STOP);
     until("a leader among the others", || operator.run(&["put", "other", "v"]).code == 0).await;
-    outrun_frozen_member(&servers[..2]).await;
+    outrun_absent_member(&servers[..2]).await;
     servers[2].signal(Signal::CONT);
     until("a second run", || log_of(&servers[2]).contains(r#""run":2"#)).await;
     assert!(servers[2].log().contains("applied snapshot"));

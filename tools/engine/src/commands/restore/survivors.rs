@@ -77,12 +77,14 @@ struct Survivor {
     registry: Registry,
     #[serde(skip)]
     store_file: PathBuf,
-    /// The directory of its WAL, and the first index that can be read there.
-    #[serde(skip)]
-    wal: Option<(PathBuf, u64)>,
     /// The entries after that store.
     #[serde(skip)]
     log: LogPart,
+    #[serde(skip)]
+    wal_dir: Option<PathBuf>,
+    /// The first entry that it still has. The WAL keeps some from before the store's checkpoint.
+    #[serde(skip)]
+    first_index: u64,
 }
 
 #[derive(Serialize)]
@@ -101,7 +103,7 @@ pub(super) struct Survivors {
     _rebuilt: Option<TempDir>,
     /// The ids of the voters whose directories were not read.
     missing_voters: BTreeSet<String>,
-    /// Whether the missing voters are a quorum, a member was outvoted, or the cluster was replaced.
+    /// Whether the missing voters are a quorum, a member may have been outvoted, or the cluster was replaced.
     may_have_lost_writes: bool,
     #[serde(skip)]
     lacks_quorum: bool,
@@ -111,6 +113,9 @@ pub(super) struct Survivors {
     /// The ids of the members that reverted disks have outvoted.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     outvoted: BTreeSet<String>,
+    /// The ids of the members that are too far behind to show whether they were outvoted.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    not_compared: BTreeSet<String>,
     /// Damage is among the reasons, and may have taken a revocation.
     #[serde(skip)]
     may_lack_revocations: bool,
@@ -178,6 +183,7 @@ impl Source for Survivors {
             losses.push(Loss::MissingVoters { voters, revision: Some(newest.revision) });
         }
         losses.extend(self.outvoted.iter().map(|id| Loss::Outvoted { member: name(id) }));
+        losses.extend(self.not_compared.iter().map(|id| Loss::NotCompared { member: name(id) }));
         if self.was_replaced {
             losses.push(Loss::Replaced);
         }
@@ -257,7 +263,8 @@ impl Survivor {
 
     fn new(store: &Store, log: LogPart, paths: &MemberPaths, dir: String) -> Outcome<Survivor> {
         let survey = paths.log.as_ref().and_then(|log| LogSurvey::read(&*paths.vfs, log).ok());
-        let wal = paths.log.clone().zip(survey.as_ref().map(|survey| survey.first_index));
+        let after_store = log.base.index + 1;
+        let first_index = survey.as_ref().map_or(after_store, |survey| survey.first_index.min(after_store));
         let lost_end = survey.and_then(|survey| survey.lost_end);
         let mut part = log.clone();
         let mut progress =
@@ -293,39 +300,52 @@ impl Survivor {
             auth: stored_auth(stored.small_scan(SmallTree::Auth)?)?,
             registry: stored_registry(&stored.small_scan(SmallTree::Meta)?)?,
             store_file: store.path().to_path_buf(),
-            wal,
             log,
+            wal_dir: paths.log.clone(),
+            first_index,
         })
     }
 
-    /// Returns whether it has committed an entry that `newest` lacks. Only reverted disks can cause that. Entries that
-    /// either WAL has released show nothing.
-    fn is_outvoted_by(&self, newest: &Survivor) -> bool {
+    fn committed(&self) -> u64 {
         // The WAL records its commit index late, but a checkpoint has only committed entries.
-        let commit = self.log.hard_state.commit.max(self.log.base.index).min(self.index);
+        self.log.hard_state.commit.max(self.log.base.index).min(self.index)
+    }
+
+    /// Returns whether `newest` has released every entry at which the two could be compared.
+    fn is_far_behind(&self, newest: &Survivor) -> bool {
+        self.index > 0 && newest.first_index > self.committed().max(self.first_index)
+    }
+
+    /// Returns whether it has committed an entry that `newest` lacks. Only reverted disks can cause that.
+    fn is_outvoted_by(&self, newest: &Survivor) -> bool {
+        let commit = self.committed();
         if commit > newest.index {
             return true;
         }
-        let Some(((own_dir, own_first), (other_dir, other_first))) =
-            self.wal.as_ref().zip(newest.wal.as_ref())
-        else {
-            return false;
-        };
-        let first = commit.saturating_sub(ENTRIES_COMPARED).max(*own_first).max(*other_first).max(1);
-        let own = self.entries_from(own_dir, first);
-        let others = newest.entries_from(other_dir, first);
-        // Reverted members may have used a term again. Each founder encodes the first changes of the members by itself.
-        let differ = |(own, other): (&Entry, &Entry)| {
+        let first = commit.saturating_sub(ENTRIES_COMPARED).max(self.first_index).max(newest.first_index);
+        let own = self.entries_from(first);
+        let others = newest.entries_from(first);
+        let differs = |own: &Entry| {
+            let Ok(found) = others.binary_search_by_key(&own.index, |other| other.index) else {
+                return false;
+            };
+            let other = &others[found];
+            // Reverted members may have used a term again. Each founder encodes the first changes of the members by
+            // itself, so only requests must have equal bytes.
             own.term != other.term || (own.kind == REQUEST && own.data != other.data)
         };
-        own.iter().take_while(|entry| entry.index <= commit).zip(&others).any(differ)
+        own.iter().take_while(|entry| entry.index <= commit).any(differs)
     }
 
-    /// Returns no entry if the WAL in `dir` cannot be read from `first` on.
-    fn entries_from(&self, dir: &Path, first: u64) -> Vec<Entry> {
-        let base = LogBase { index: first - 1, ..self.log.base };
-        let wal = LogInspector::open_after(&*vfs(), dir, base.index, || Ok(None));
-        wal.and_then(|wal| LogPart::behind(&wal, base)).map(|part| part.entries).unwrap_or_default()
+    /// Returns its entries from `first` on. If its WAL is damaged there, it returns those after its store, which are
+    /// intact or were repaired from the other members.
+    fn entries_from(&self, first: u64) -> Vec<Entry> {
+        let base = LogBase { index: first.saturating_sub(1), ..self.log.base };
+        let read = |dir: &PathBuf| {
+            let wal = LogInspector::open_after(&*vfs(), dir, base.index, || Ok(None));
+            wal.and_then(|wal| LogPart::behind(&wal, base)).ok()
+        };
+        self.wal_dir.as_ref().and_then(read).map_or_else(|| self.log.entries.clone(), |part| part.entries)
     }
 
     /// Returns true if it has every write that this member has acknowledged.
@@ -470,6 +490,9 @@ impl Survivors {
         outvoted.retain(|id| !has_caught_up(id));
         let ahead = survivors[1..].iter().filter(|survivor| survivor.is_outvoted_by(newest));
         outvoted.extend(ahead.map(|survivor| survivor.member_id.clone()));
+        let far_behind = survivors[1..].iter().filter(|survivor| survivor.is_far_behind(newest));
+        let not_compared = BTreeSet::from_iter(far_behind.map(|survivor| survivor.member_id.clone()));
+        let may_be_split = was_reverted || !outvoted.is_empty() || !not_compared.is_empty();
         Ok(Survivors {
             survivors,
             may_lack_revocations,
@@ -479,8 +502,9 @@ impl Survivors {
             history_lost: false,
             _rebuilt: None,
             missing_voters,
-            may_have_lost_writes: may_have_lost_writes || was_reverted || !outvoted.is_empty(),
+            may_have_lost_writes: may_have_lost_writes || may_be_split,
             outvoted,
+            not_compared,
             lacks_quorum: may_have_lost_writes,
             was_replaced: false,
             root_password: None,
@@ -517,13 +541,6 @@ impl Survivors {
         }
         if !self.missing_voters.is_empty() {
             facts.add("missing voters", Vec::from_iter(self.missing_voters.iter().cloned()).join(", "));
-        }
-        for survivor in &self.survivors {
-            if newest.wal.as_ref().is_some_and(|(_, first)| *first > survivor.index + 1) {
-                let why =
-                    "it is too far behind. If the other disks were reverted, it has writes that they lack";
-                facts.add("not compared", format!("{}: {why}", survivor.dir));
-            }
         }
         if !self.may_have_lost_writes {
             facts.add("may be lost", "nothing: every acknowledged write reached one of these members");
