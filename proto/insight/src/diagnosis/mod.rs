@@ -131,10 +131,14 @@ impl Diagnosis {
         findings.extend(storage::backups_behind(facts));
         findings.extend(storage::no_backup(facts));
         findings.extend(clients::flood(facts, is_held_up));
-        findings.extend(members::lagging(facts).filter(|_| !is_stopped));
+        if !is_stopped {
+            findings.extend(members::lagging(facts));
+        }
         findings.extend(members::forwarding(facts));
         findings.extend(members::not_dialable(facts));
-        findings.extend(members::starting(facts).filter(|_| !is_stopped));
+        if !is_stopped {
+            findings.extend(members::starting(facts));
+        }
         findings.extend(members::frequent_elections(facts));
         findings.extend(facts.members.iter().filter_map(clients::lagging_watcher));
         findings.extend(facts.members.iter().filter_map(clients::dropped_audit_lines));

@@ -254,7 +254,9 @@ impl StoreRebuild<'_> {
         let plan: Plan = dir.read_json(PLAN_FILE)?;
         // It has the key of the source's CA, which the machine of a copy must not keep.
         dir.remove(PLAN_FILE)?;
-        if let Some(saved) = plan.authority.as_ref().filter(|_| !self.flags.copy) {
+        if !self.flags.copy
+            && let Some(saved) = &plan.authority
+        {
             CaFiles::new(&saved.certificates, &saved.keys).restore(&dir)?;
         }
         Ok(plan)
@@ -320,6 +322,7 @@ impl StoreRebuild<'_> {
     ) -> Result<(StoreIdentity, i64), SetupError> {
         let mut command = self.builder(member, stage)?;
         let mut names = self.accepted_names();
+        // `cairnctl` always builds the users of the restore point. The chosen ones replace them below.
         names.retain(|name| *name != LossName::OlderUsers);
         names.push(LossName::NewerUsers);
         command.args(names.iter().map(|name| format!("--accept-loss={name}")));
@@ -343,7 +346,7 @@ impl StoreRebuild<'_> {
     }
 
     fn old_members(&self, of_source: &Registry, inherited: &Registry) -> FormerMembers {
-        // Even without an old store, this ends the keys of the members.
+        // Only members whose keys have ended are listed, and `inherit_trust` ends those that the source records.
         let mut members = old_cluster::recorded_members(&inherit_trust(of_source, &[], &[]));
         members.extend(old_cluster::recorded_members(inherited));
         if of_source.authority.is_none() {

@@ -68,6 +68,8 @@ impl StartupCheck {
         let cluster = booted.state.cluster();
         let peers = other_members(cluster, member_id.0);
         let is_member = cluster.members.get(member_id.0).is_some();
+        // A member that forces a new cluster has left its history, so it must not stop the members that continue it.
+        let restore_id = if options.boot.force_new_cluster { None } else { cluster.history_of(member_id.0) };
         let reader = booted.state.reader();
         let stored_bytes: u64 = SCHEMA.iter().map(|tree| booted.db.view().root(tree).bytes).sum();
         (is_member && !peers.is_empty()).then_some(StartupCheck {
@@ -81,7 +83,7 @@ impl StartupCheck {
             peers,
             wal: booted.wal.clone(),
             committed: booted.replica.committed(),
-            restore_id: cluster.history_of(member_id.0).filter(|_| !options.boot.force_new_cluster),
+            restore_id,
         })
     }
 
