@@ -18,8 +18,8 @@ use prost::Message;
 impl State {
     /// Replaces the cluster's id, the members and the removed members, and ends the history. Alarms for lack of space
     /// end, because the new members raise their own. Alarms for corruption stay, because the data is the same. A stop
-    /// for reverted disks ends, because all new members have one history. Limits
-    /// from a snapshot of etcd's format count their keys here, so that they apply from the first request.
+    /// for reverted disks ends, because all new members have one history. Limits from a snapshot of etcd's format count
+    /// their keys here, so that they apply from the first request.
     ///
     /// # Errors
     /// As for a batch of entries.

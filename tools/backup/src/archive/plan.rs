@@ -23,9 +23,10 @@ pub async fn plan_point(reader: &BackupReader, point: &RestorePoint) -> Result<P
     let is_later = |loss: &Loss| {
         matches!(loss, Loss::OtherSnapshot { rivalry: Rivalry::HigherRevision(_) | Rivalry::SavedLater, .. })
     };
+    let is_point_named = reader.goal().is_some();
     // Naming a point gives up the writes in such a snapshot, but not its changes of users.
-    let skips_later_snapshot = reader.goal().is_some() && snapshots.iter().any(is_later);
-    if reader.goal().is_none() {
+    let skips_later_snapshot = is_point_named && snapshots.iter().any(is_later);
+    if !is_point_named {
         losses.extend(snapshots);
         if reader.has_later_line && reader.highest_revision() > reader.listed_end.revision {
             losses.push(Loss::LaterTimeline { revision: reader.highest_revision() });

@@ -62,7 +62,7 @@ pub struct NewMember {
 }
 
 impl NewCluster {
-    /// Returns those of the member that was made.
+    /// Returns the peer URLs of the member that was made.
     pub(super) fn peer_urls(&self) -> &[String] {
         &self.members.iter().find(|member| member.name == self.name).expect("it is one of them").peer_urls
     }
