@@ -124,6 +124,10 @@ async fn write(kv: &Kv, writer: usize, values: usize) {
     }
 }
 
+async fn defragment(daemon: &Server) -> Result<(), tonic::Status> {
+    daemon.client().await.maintenance.defragment(pb::DefragmentRequest {}).await.map(drop)
+}
+
 #[test]
 #[ignore = "needs root, to mount a file system"]
 fn a_full_file_system_refuses_writes_until_something_is_deleted_or_it_grows() {
@@ -206,26 +210,14 @@ fn a_member_that_filled_its_disk_with_small_pairs_starts_and_gets_the_space_back
             while put_small(&mut kv, &mut random).await {
                 keys += 100;
             }
-            daemon
-                .client()
-                .await
-                .maintenance
-                .defragment(pb::DefragmentRequest {})
-                .await
-                .expect("it needs no room");
+            defragment(&daemon).await.expect("it needs no room");
         }
         restart_without_room(&mut daemon, &volume).await;
         let mut kv = daemon.client().await.kv;
         assert_eq!(count_small(&mut kv, false).await, keys);
         delete_small(&mut kv, "kc").await;
         let before = http::get(daemon.address(), "/metrics").await.body;
-        daemon
-            .client()
-            .await
-            .maintenance
-            .defragment(pb::DefragmentRequest {})
-            .await
-            .expect("the deletion fits");
+        defragment(&daemon).await.expect("the deletion fits");
         let made = checkpoints(&http::get(daemon.address(), "/metrics").await.body) - checkpoints(&before);
         assert!(made < 200, "{made} checkpoints");
         restart_without_room(&mut daemon, &volume).await;
@@ -323,13 +315,7 @@ fn a_full_btrfs_takes_new_values_in_the_gaps_of_deleted_ones() {
         })
         .await;
         // A hole in these gaps would free nothing, and its pages could no longer be overwritten.
-        daemon
-            .client()
-            .await
-            .maintenance
-            .defragment(pb::DefragmentRequest {})
-            .await
-            .expect("it needs no room");
+        defragment(&daemon).await.expect("it needs no room");
         write(&kv, 2, slots / 3).await;
     });
 }
@@ -345,13 +331,7 @@ fn a_start_on_a_full_disk_uses_the_free_end_of_the_store() {
         // A store without earlier checkpoints would count its whole length.
         for _ in 0..4 {
             write(&daemon.client().await.kv, 1, 1).await;
-            daemon
-                .client()
-                .await
-                .maintenance
-                .defragment(pb::DefragmentRequest {})
-                .await
-                .expect("there is room");
+            defragment(&daemon).await.expect("there is room");
         }
         daemon.stop().await;
         // A kill between a growth of the store and its checkpoint leaves such an end.
@@ -433,13 +413,7 @@ fn check_full_disk(file_system: FileSystem) {
         assert_eq!(found[0].value, value(VALUES - 1, VALUE_BYTES));
         let revision = delete(&mut kv, 1, 0, VALUES).await.expect("deletions go on");
         compact(&mut kv, revision).await.expect("compactions go on");
-        daemon
-            .client()
-            .await
-            .maintenance
-            .defragment(pb::DefragmentRequest {})
-            .await
-            .expect("checkpoints go on");
+        defragment(&daemon).await.expect("checkpoints go on");
         volume.free();
         write(&kv, 3, 20).await;
     });

@@ -15,6 +15,11 @@ use std::{ffi::OsString, fs, process::ExitCode};
 
 const KEYS: usize = 300;
 
+async fn begin_snapshot(daemon: &Server) -> tonic::Streaming<pb::SnapshotResponse> {
+    let mut maintenance = daemon.client().await.maintenance;
+    maintenance.snapshot(pb::SnapshotRequest {}).await.expect("begins").into_inner()
+}
+
 // rule: SN-1, SN-2, SN-3, SN-4
 #[test]
 fn a_snapshot_is_an_image_of_etcds_database_in_pieces_and_its_checksum() {
@@ -24,14 +29,7 @@ fn a_snapshot_is_an_image_of_etcds_database_in_pieces_and_its_checksum() {
         for n in 0..KEYS {
             kv.put(put(format!("key-{n}"), vec![7; 500])).await.expect("put");
         }
-        let mut stream = daemon
-            .client()
-            .await
-            .maintenance
-            .snapshot(pb::SnapshotRequest {})
-            .await
-            .expect("begins")
-            .into_inner();
+        let mut stream = begin_snapshot(&daemon).await;
         let mut messages = Vec::new();
         while let Some(message) = stream.message().await.expect("goes on") {
             messages.push(message);
@@ -71,14 +69,7 @@ fn a_caller_that_leaves_ends_its_snapshot_and_others_get_theirs() {
 }
 
 async fn image_of(daemon: &Server) -> Vec<u8> {
-    let mut stream = daemon
-        .client()
-        .await
-        .maintenance
-        .snapshot(pb::SnapshotRequest {})
-        .await
-        .expect("begins")
-        .into_inner();
+    let mut stream = begin_snapshot(daemon).await;
     let mut image = Vec::new();
     while let Some(message) = stream.message().await.expect("goes on") {
         image.extend(message.blob);

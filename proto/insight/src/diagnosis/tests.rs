@@ -5,9 +5,8 @@ use super::*;
 use crate::*;
 use cairn_common::alarms::revert_alarm_id;
 
-/// Returns the ids of the findings about three healthy members, after a change.
-fn ids(change: impl FnOnce(&mut ClusterFacts)) -> Vec<&'static str> {
-    let member = |name: &str| MemberFacts {
+fn healthy_member(name: &str) -> MemberFacts {
+    MemberFacts {
         id: name.into(),
         name: name.into(),
         leader_id: "a".into(),
@@ -15,8 +14,13 @@ fn ids(change: impl FnOnce(&mut ClusterFacts)) -> Vec<&'static str> {
         store: Some(store(10, 10)),
         disk: Some(DiskFacts { free_bytes: 500, total_bytes: 1000, ..DiskFacts::default() }),
         ..MemberFacts::default()
-    };
-    let mut facts = ClusterFacts { members: ["a", "b", "c"].map(member).into(), ..ClusterFacts::default() };
+    }
+}
+
+/// Returns the ids of the findings about three healthy members, after a change.
+fn ids(change: impl FnOnce(&mut ClusterFacts)) -> Vec<&'static str> {
+    let mut facts =
+        ClusterFacts { members: ["a", "b", "c"].map(healthy_member).into(), ..ClusterFacts::default() };
     change(&mut facts);
     facts.derive_from_members();
     Diagnosis::of(&facts).findings.iter().map(|finding| finding.id).collect()
@@ -122,27 +126,18 @@ fn findings_after_revert(marks: &[(i64, i64)]) -> Vec<Finding> {
     let time_marks = |marks: &[(i64, i64)]| {
         Vec::from_iter(marks.iter().map(|&(second, revision)| TimeMark { second, revision, is_exact: true }))
     };
-    let member = |name: &str| MemberFacts {
-        id: name.into(),
-        name: name.into(),
-        leader_id: "a".into(),
-        time_ms: 1,
-        store: Some(store(10, 10)),
-        disk: Some(DiskFacts { free_bytes: 500, total_bytes: 1000, ..DiskFacts::default() }),
-        ..MemberFacts::default()
-    };
     let reverted = |name| MemberFacts {
         revision: 9,
         revert_alarm_ids: vec![format!("{:x}", revert_alarm_id(0xc))],
         time_marks: time_marks(marks),
-        ..member(name)
+        ..healthy_member(name)
     };
     let intact = MemberFacts {
         revision: 30,
         time_marks: time_marks(&[(20, 25)]),
         health: "entries-missing".into(),
         is_starting: true,
-        ..member("c")
+        ..healthy_member("c")
     };
     let mut facts =
         ClusterFacts { members: vec![reverted("a"), reverted("b"), intact], ..ClusterFacts::default() };
@@ -202,7 +197,7 @@ fn the_clock_that_differs_from_most_is_blamed_even_if_its_member_tells_the_facts
             clock_offset_ms,
             ..MemberFacts::default()
         };
-        let members = ["a", "b", "c"].into_iter().zip(offsets_ms).map(member).collect();
+        let members = ["a", "b", "c"].into_iter().zip(offsets_ms).map(healthy_member).collect();
         let facts = ClusterFacts { members, client_clock_offset_ms, ..ClusterFacts::default() };
         Vec::from_iter(members::wrong_clocks(&facts).into_iter().map(|finding| finding.cause))
     };
