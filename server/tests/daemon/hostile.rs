@@ -351,6 +351,6 @@ fn a_data_directory_that_others_can_read_is_told_and_what_is_in_it_is_closed() {
     assert!(daemon.has_logged("check file permission"));
     assert_eq!((mode(&data), mode(&data.join("member"))), (0o777, 0o700));
     let line =
-        daemon.lines().iter().find(|line| line["msg"] == "check file permission").expect("it was said");
+        daemon.lines().iter().find(|line| line["msg"] == "check file permission").expect("it was logged");
     assert_eq!(line["path"], data.display().to_string());
 }

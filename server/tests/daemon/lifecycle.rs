@@ -160,16 +160,19 @@ fn a_second_signal_ends_it_at_once() {
 fn it_says_what_it_is_and_when_it_is_ready() {
     run(async {
         let daemon = start_daemon(&["--snapshot-count=7", "--log-level=debug"]).await;
-        let said =
+        let position_of =
             |message: &str| daemon.lines().iter().position(|line| line["msg"] == message).expect(message);
-        assert!(said("flag has no effect") < said("starting an etcd server"));
-        assert!(said("starting an etcd server") < said("ready to serve client requests"));
-        let configuration = &daemon.lines()[said("starting an etcd server")];
+        assert!(position_of("flag has no effect") < position_of("starting an etcd server"));
+        assert!(position_of("starting an etcd server") < position_of("ready to serve client requests"));
+        let configuration = &daemon.lines()[position_of("starting an etcd server")];
         assert_eq!(configuration["etcd-version"], "3.7.1");
         assert_eq!(configuration["quota-backend-bytes"], 2_147_483_648u64);
-        assert_eq!(daemon.lines()[said("flag has no effect")]["level"], "warn");
+        assert_eq!(daemon.lines()[position_of("flag has no effect")]["level"], "warn");
         // rule: AU-30
-        assert_eq!(daemon.lines()[said("simple token is not cryptographically signed")]["level"], "warn");
+        assert_eq!(
+            daemon.lines()[position_of("simple token is not cryptographically signed")]["level"],
+            "warn"
+        );
     });
 }
 
@@ -303,8 +306,8 @@ fn a_store_cut_from_outside_ends_the_process_with_one_line_that_names_it() {
         let status = until(|| std::future::ready(daemon.exit_status())).await;
         let log = daemon.log();
         assert_eq!(status.code(), Some(74), "{log}");
-        let said: Vec<&str> = log.lines().filter(|line| !line.starts_with('{')).collect();
-        let [line] = said[..] else { panic!("one line, not {log}") };
+        let plain_lines: Vec<&str> = log.lines().filter(|line| !line.starts_with('{')).collect();
+        let [line] = plain_lines[..] else { panic!("one line, not {log}") };
         assert!(line.starts_with("cairn: cannot read page "), "{line}");
         assert!(line.contains(&*path.to_string_lossy()) && line.contains("cut from outside"), "{line}");
     });

@@ -487,8 +487,8 @@ fn no_member_ends_because_who_took_the_address_of_another_says_that_it_was_remov
         members.kill(gone);
         let denying = deny_all(&address).await;
         for i in members.live() {
-            let said = "a peer says that this member was removed, and no other has said so yet";
-            members.member(i).wait_for(said).await;
+            let message = "a peer says that this member was removed, and no other has said so yet";
+            members.member(i).wait_for(message).await;
         }
         for i in members.live() {
             members.urls(i).kv().await.put(put("k", "v")).await.expect("they go on");

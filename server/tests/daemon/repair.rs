@@ -132,8 +132,8 @@ fn a_follower_whose_store_rotted_is_whole_again_under_load_without_an_operator()
         flip(&file, pages_in_use(&file));
         // The member is ready after it has asked its peers, received a store, started again on it, and caught up.
         trio.restart(odd).await;
-        for said in [ASIDE, REPLACED, "the member starts anew"] {
-            assert!(trio.member(odd).has_logged(said), "{said:?}: {:#?}", trio.member(odd).lines());
+        for message in [ASIDE, REPLACED, "the member starts anew"] {
+            assert!(trio.member(odd).has_logged(message), "{message:?}: {:#?}", trio.member(odd).lines());
         }
         let before = acknowledged.lock().expect("no panic").len();
         until(|| async { (acknowledged.lock().expect("no panic").len() > before + 50).then_some(()) }).await;

@@ -68,8 +68,8 @@ async fn certificate_at(urls: &MemberUrls) -> CertificateDer<'static> {
 /// Runs a `cairn cert` command in a directory.
 fn cert(dir: &Path, line: &str) {
     let words: Vec<&str> = std::iter::once("cert").chain(line.split_whitespace()).collect();
-    let (status, _, said) = run_to_end(&words, dir);
-    assert_eq!(status, Some(0), "{line}: {said}");
+    let (status, _, stderr) = run_to_end(&words, dir);
+    assert_eq!(status, Some(0), "{line}: {stderr}");
 }
 
 /// Returns the flags of a member with certificates that `cairn cert` made in `dir`.
@@ -238,12 +238,12 @@ impl Trio {
             line["msg"] == "rejected connection on peer endpoint" && line["error"] == refused.listening
         };
         first.wait_for_line(refused.listening, listened).await;
-        let said = |line: &serde_json::Value| {
+        let is_refusal = |line: &serde_json::Value| {
             line["msg"] == "no connection to a peer"
                 && line["error"].as_str().is_some_and(|error| error.contains(refused.told))
         };
         let daemon = self.members.member(last);
-        daemon.wait_for_line(refused.told, said).await;
+        daemon.wait_for_line(refused.told, is_refusal).await;
         daemon.read_all();
         assert!(!daemon.has_logged("established connection to a peer"), "{:#?}", daemon.lines());
         mend(self);

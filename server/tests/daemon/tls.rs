@@ -135,10 +135,10 @@ fn under_tls_pings_have_a_policy_only_on_a_port_that_serves_nothing_but_grpc() {
     const PINGS: usize = 200;
     for (flags, answered) in [(&[][..], PINGS), (&["--listen-client-http-urls=https://127.0.0.1:0"], 3)] {
         let secured = run(Secured::start(flags));
-        let said = frames::frame(PING, 0, 0, &[0; 8]).repeat(PINGS);
+        let pings = frames::frame(PING, 0, 0, &[0; 8]).repeat(PINGS);
         let pongs = run(async {
             let stream = secured.client(None).connect(secured.address(), &["h2"]).await;
-            let mut peer = frames::RawClient::open(stream.expect("it shakes hands"), &said).await;
+            let mut peer = frames::RawClient::open(stream.expect("it shakes hands"), &pings).await;
             let mut pongs = 0;
             while pongs < PINGS && peer.next_of(PING).await.is_some() {
                 pongs += 1;
@@ -212,7 +212,7 @@ fn client_certificates_are_asked_for_and_verified_where_authorities_are_named() 
         run(daemon.wait_for_line(expected, is_rejection));
     }
     let line = daemon.lines().iter().find(|line| line["msg"] == "rejected connection on client endpoint");
-    let line = line.expect("it was said");
+    let line = line.expect("it was logged");
     assert!(line["remote-addr"].as_str().is_some_and(|from| from.starts_with("127.0.0.1:")), "{line}");
     assert_eq!(line["server-name"], "localhost");
 }
@@ -286,8 +286,8 @@ fn the_certificates_of_users_do_not_open_the_peer_port_that_the_page_sets_up() {
     assert!(typed.contains(&"issue client root"), "{typed:?}");
     for line in typed {
         let words: Vec<&str> = std::iter::once("cert").chain(line.split_whitespace()).collect();
-        let (status, _, said) = run_to_end(&words, daemon.dir());
-        assert_eq!(status, Some(0), "{line}: {said}");
+        let (status, _, stderr) = run_to_end(&words, daemon.dir());
+        assert_eq!(status, Some(0), "{line}: {stderr}");
     }
     let is_ours = |word: &&str| word.starts_with("--peer-") && !word.starts_with("--peer-urls");
     let flags: Vec<&str> = page.split_whitespace().filter(is_ours).collect();
@@ -469,8 +469,8 @@ fn a_revoked_certificate_is_refused_on_every_listener_from_the_change_of_the_lis
     let revoked = "transport: certificate serial abcd revoked";
     for endpoint in ["client", "peer"] {
         let message = format!("rejected connection on {endpoint} endpoint");
-        let said = |line: &serde_json::Value| line["msg"] == message && line["error"] == revoked;
-        assert!(daemon.lines().iter().any(said), "{endpoint}: {:#?}", daemon.lines());
+        let is_refusal = |line: &serde_json::Value| line["msg"] == message && line["error"] == revoked;
+        assert!(daemon.lines().iter().any(is_refusal), "{endpoint}: {:#?}", daemon.lines());
     }
 }
 
@@ -622,7 +622,7 @@ fn metrics_are_told_to_certificates_that_name_where_they_come_from() {
     let mut daemon = secured.daemon;
     run(daemon.wait_for("rejected connection on client endpoint"));
     let line = daemon.lines().iter().find(|line| line["msg"] == "rejected connection on client endpoint");
-    assert_eq!(line.expect("it was said")["ip-addresses"], serde_json::json!(["10.1.2.3"]));
+    assert_eq!(line.expect("it was logged")["ip-addresses"], serde_json::json!(["10.1.2.3"]));
 }
 
 #[test]
@@ -647,7 +647,7 @@ fn the_days_that_a_certificate_is_valid_are_told_and_warned_about() {
     let mut daemon = secured.daemon;
     run(daemon.wait_for("a certificate ends soon"));
     let line =
-        daemon.lines().iter().find(|line| line["msg"] == "a certificate ends soon").expect("it was said");
+        daemon.lines().iter().find(|line| line["msg"] == "a certificate ends soon").expect("it was logged");
     assert!(line["days"] == 5 || line["days"] == 6, "{line}");
     assert_eq!(line["listeners"], "client");
     let long = run(Secured::start(&[]));
@@ -688,10 +688,10 @@ fn files_that_cannot_be_used_stop_the_start_with_their_name() {
         all.push("--listen-peer-urls=http://127.0.0.1:0".into());
         all.extend(flags);
         let all: Vec<&str> = all.iter().map(String::as_str).collect();
-        let (status, _, said) = run_to_end(&all, dir.path());
-        assert_eq!(status, Some(1), "{said}");
-        assert!(said.contains(reason), "{reason}: {said}");
-        assert!(!said.contains("PRIVATE KEY"), "{said}");
+        let (status, _, stderr) = run_to_end(&all, dir.path());
+        assert_eq!(status, Some(1), "{stderr}");
+        assert!(stderr.contains(reason), "{reason}: {stderr}");
+        assert!(!stderr.contains("PRIVATE KEY"), "{stderr}");
     }
 }
 
@@ -773,9 +773,9 @@ fn no_certificate_is_a_user_of_the_gateway_not_even_the_servers_own() {
             for (shows, reason) in
                 [(&root, "CommonName of client sending"), (&nameless, "user name is empty")]
             {
-                let said =
+                let response =
                     https(&secured, shows, request, &[], KEY).await.expect("let in").through("\n").await;
-                assert!(said.contains(reason), "{request}: {said}");
+                assert!(response.contains(reason), "{request}: {response}");
             }
             assert!(https(&secured, &nameless, request, &token, KEY).await.expect("let in").status < 300);
         }

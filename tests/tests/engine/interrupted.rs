@@ -66,8 +66,11 @@ async fn after_a_signal_no_member_starts_and_the_same_import_brings_back_keys_an
         child.signal(signal);
         let ended = child.wait_with_output();
         assert_eq!(ended.status.code(), status);
-        let said = String::from_utf8_lossy(&ended.stderr);
-        assert!(status.is_none() || said.ends_with("is unfinished: run the same command again\n"), "{said}");
+        let stderr = String::from_utf8_lossy(&ended.stderr);
+        assert!(
+            status.is_none() || stderr.ends_with("is unfinished: run the same command again\n"),
+            "{stderr}"
+        );
         let rejection = rejection(&mut new).await;
         assert!(rejection.contains("run `cd ") && rejection.contains(&import.join(" ")), "{rejection}");
         // A failure removes the leftover's content, and still lets no member start.
@@ -75,8 +78,8 @@ async fn after_a_signal_no_member_starts_and_the_same_import_brings_back_keys_an
         engine(&["import", text(&temp.path().join("cut")), text(&dir)], 1);
         assert!(dir.join("member.partial").exists() && !dir.join("member.partial/engine.db").exists());
     }
-    let said = engine(&["import", text(&file), text(&dir), &urls], 0);
-    assert!(said.contains("2 users, 1 role; authentication is on"), "{said}");
+    let stdout = engine(&["import", text(&file), text(&dir), &urls], 0);
+    assert!(stdout.contains("2 users, 1 role; authentication is on"), "{stdout}");
     new.restart().await;
     assert_protected(&new, "old");
     assert_eq!(engine(&["export", text(&dir)], 0), export);

@@ -62,8 +62,8 @@ async fn members_that_begin_with_different_states_never_get_one_cluster_id() {
         let new = format!("--data-dir={}/tokenless --name=a", temp.path().display());
         let refused =
             try_cairnctl(&format!("{command} {new} --initial-cluster=a=http://a:1,b=http://b:1"), "");
-        let said = String::from_utf8_lossy(&refused.stderr);
-        assert!(!refused.status.success() && said.contains("--initial-cluster-token=cairn-"), "{said}");
+        let stderr = String::from_utf8_lossy(&refused.stderr);
+        assert!(!refused.status.success() && stderr.contains("--initial-cluster-token=cairn-"), "{stderr}");
     }
 
     // The default bump follows the time in the token, so a later restore reuses no revision.
@@ -81,8 +81,8 @@ async fn members_that_begin_with_different_states_never_get_one_cluster_id() {
         [("t".to_owned(), "the same revisions"), (format!("t-{}", now_s - 90_000), "a day")]
     {
         let refused = try_cairnctl(&restore("a", &token), "");
-        let said = String::from_utf8_lossy(&refused.stderr);
-        assert!(!refused.status.success() && said.contains(danger), "{said}");
+        let stderr = String::from_utf8_lossy(&refused.stderr);
+        assert!(!refused.status.success() && stderr.contains(danger), "{stderr}");
     }
 }
 
@@ -106,9 +106,9 @@ async fn the_last_member_of_three_gives_a_cluster_with_a_new_root_password_and_a
     assert!(err.contains("1 to 72 bytes") && err.ends_with("run the same command again\n"), "{err}");
     assert!(!refused.status.success() && !new[0].data_dir().join("member.partial").exists());
 
-    let said = cairnctl(&recover(0), "new\n");
-    assert!(said.contains("cairn --name=m0 \\\n"), "{said}");
-    assert!(said.contains("writes after revision 3") && said.contains(" are skipped"), "{said}");
+    let stdout = cairnctl(&recover(0), "new\n");
+    assert!(stdout.contains("cairn --name=m0 \\\n"), "{stdout}");
+    assert!(stdout.contains("writes after revision 3") && stdout.contains(" are skipped"), "{stdout}");
     let report = json(&cairnctl(&format!("{} --json", recover(1)), "new"));
     let flags = report["start_flags"].as_array().expect("flags");
     assert!(flags.contains(&format!("--listen-peer-urls={}", new[1].peer_url()).into()), "{flags:?}");

@@ -71,8 +71,8 @@ fn keys_come_back_with_all_that_they_had() {
         let original = export("store", at);
         fs::write(dir.join("lines"), &original).expect("writes");
         let copy = if at.is_empty() { "now" } else { "then" };
-        let figures = &json(&engine(dir, &["import", "--json", "lines", copy, LEASES]).with(0))[0];
-        assert_eq!(figures["keys_without_their_lease"], u64::from(at.is_empty()), "{figures}");
+        let report = &json(&engine(dir, &["import", "--json", "lines", copy, LEASES]).with(0))[0];
+        assert_eq!(report["keys_without_their_lease"], u64::from(at.is_empty()), "{report}");
         assert_eq!(export(copy, &[]), without_lease(&original), "{at:?}");
         let check = &json(&engine(dir, &["check", "--deep", "--json", copy]).with(0))[0];
         assert_eq!(check["content"]["attachments"], 0);
