@@ -197,7 +197,7 @@ fn the_clock_that_differs_from_most_is_blamed_even_if_its_member_tells_the_facts
             clock_offset_ms,
             ..MemberFacts::default()
         };
-        let members = ["a", "b", "c"].into_iter().zip(offsets_ms).map(healthy_member).collect();
+        let members = ["a", "b", "c"].into_iter().zip(offsets_ms).map(member).collect();
         let facts = ClusterFacts { members, client_clock_offset_ms, ..ClusterFacts::default() };
         Vec::from_iter(members::wrong_clocks(&facts).into_iter().map(|finding| finding.cause))
     };
