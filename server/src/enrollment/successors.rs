@@ -10,13 +10,14 @@
 //!           2. the file names this member's cluster, and means nothing to a later store in the same directory.
 
 use cairn_engine::io::{ReplaceOptions, replace_file};
-use cairn_host::process::{SKIPPED_REVISIONS, StoreState};
+use cairn_host::process::StoreState;
+use cairn_restore::BUMP_STEP;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, fs, io, path::Path};
 
 const FILE: &str = "member/successors";
-/// A recovery skips twice as many revisions, but the abandoned cluster may have gone on for a while.
-const REVISION_LEAD_MIN: u64 = SKIPPED_REVISIONS / 2;
+/// A recovery skips at least twice as many revisions, but the abandoned cluster may have gone on for a while.
+const REVISION_LEAD_MIN: u64 = BUMP_STEP.get() / 2;
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(super) struct Successors {

@@ -236,6 +236,9 @@ async fn the_survivor_of_a_lost_quorum_recovers_in_place_and_the_others_join_it(
     until("it would ask", async || run(&tools::cairnctl(), &recover).1.contains("add --yes")).await;
     assert!(cairnctl(&format!("{recover} --yes")).contains("Recovered: m1 leads"));
     until("three vote", async || voters(&servers[1]).await.len() == 3).await;
+    // The clock passed this revision in April 2026. With a fixed bump, a second recovery from the same store would
+    // reuse the revisions of this one.
+    assert!(revision(&servers[1].client().await).await > 1_000_000_000_000);
     for server in &mut servers {
         server.begun().await;
         assert_eq!(cairnctl(&format!("--endpoints={} get kept --print-value-only", server.url())), "value\n");

@@ -11,6 +11,6 @@ pub mod signals;
 pub mod systemd;
 
 pub use recovery_request::{
-    OLD_STORE_PREFIX, RecoveryDir, RecoveryReply, RecoveryRequest, SKIPPED_REVISIONS, StoreState,
-    Successions, SurveyedMember, free_old_store_path,
+    OLD_STORE_PREFIX, RecoveryDir, RecoveryReply, RecoveryRequest, StoreState, Successions, SurveyedMember,
+    free_old_store_path,
 };

@@ -23,8 +23,6 @@ use std::{
 /// The name of an old store has the first free second from now on.
 const NAMES_MAX: usize = 1000;
 const SUCCESSIONS_MAX: usize = 32;
-/// Clients must notice that a recovery may have lost the newest writes.
-pub const SKIPPED_REVISIONS: u64 = 1_000_000_000;
 pub const OLD_STORE_PREFIX: &str = "member.before-";
 
 #[derive(Clone, Copy, Serialize, Deserialize)]

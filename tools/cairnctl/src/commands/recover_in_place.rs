@@ -19,16 +19,13 @@ use crate::{
 };
 use cairn_engine_tool::{
     cli,
-    tasks::{self, RestoreRequest, SourceAddress},
+    tasks::{self, BumpRule, RestoreRequest, SourceAddress},
 };
-use cairn_host::process::{
-    RecoveryDir, RecoveryReply, RecoveryRequest, SKIPPED_REVISIONS, StoreState, SurveyedMember,
-};
+use cairn_host::process::{RecoveryDir, RecoveryReply, RecoveryRequest, StoreState, SurveyedMember};
 use cairn_restore::LossName;
 use std::{
     cmp::Reverse,
     fs,
-    num::NonZeroU64,
     os::unix::fs::MetadataExt as _,
     path::Path,
     time::{Duration, Instant},
@@ -218,12 +215,13 @@ fn build(
         dir: stage,
         name: Some(own.name.clone()),
         initial_advertise_peer_urls: Some(own.peer_urls.join(",")),
-        bump_revision: NonZeroU64::new(SKIPPED_REVISIONS),
         ..cli::RestoreArgs::default()
     };
     let dirs = vec![cli::MemberArgs { dir: data_dir.to_owned(), wal_dir: None }];
     let source = SourceAddress::Survivors { dirs, root_password: None };
-    let report = tasks::restore(RestoreRequest { source, accepted, ..RestoreRequest::of_backup(new) })?;
+    let request =
+        RestoreRequest { source, accepted, bump: BumpRule::Always, ..RestoreRequest::of_backup(new) };
+    let report = tasks::restore(request)?;
     tasks::take_over_result();
     Ok(report.cluster.expect("a recovery makes a new cluster").cluster_id)
 }
