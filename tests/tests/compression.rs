@@ -132,7 +132,7 @@ pub(crate) async fn wait_until(what: &str, is_done: impl Fn() -> bool) {
     }
 }
 
-async fn compressed_member(program: Program) -> Server {
+pub(crate) async fn compressed_member(program: Program) -> Server {
     let server = Server::start(program).await;
     write_objects(&server.client().await, 0..OBJECTS).await;
     checkpoint(&server).await;

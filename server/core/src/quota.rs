@@ -57,6 +57,26 @@ pub fn exceeded_quota(snapshot_bytes: u64, held_bytes: u64, quota_bytes: u64) ->
         .find(|quota| (held_bytes.max(1)..snapshot_bytes).contains(quota))
 }
 
+/// A store that may no longer fit its quota after a restore, which compresses its values with new dictionaries.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct NearQuota {
+    pub used_bytes: u64,
+    pub quota_bytes: u64,
+}
+
+impl NearQuota {
+    /// Returns `None` if the quota leaves room for that growth. 0 is no quota.
+    pub fn of(used_bytes: u64, quota_bytes: u64) -> Option<NearQuota> {
+        let near = NearQuota { used_bytes, quota_bytes };
+        (1..near.restored_bytes_max()).contains(&quota_bytes).then_some(near)
+    }
+
+    /// The largest growth that was measured is 17 %, for a store of a few MB.
+    pub fn restored_bytes_max(self) -> u64 {
+        self.used_bytes.saturating_add(self.used_bytes / 5)
+    }
+}
+
 /// Remembers which warnings were given.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Warnings {

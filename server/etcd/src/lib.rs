@@ -45,6 +45,10 @@ const KEY: &[u8] = b"key";
 const LEASE: &[u8] = b"lease";
 /// Only Cairn writes this bucket, and only for a store that has limits.
 const LIMITS: &[u8] = b"cairnLimits";
+/// Only Cairn writes this bucket, and only for a store that is near its quota. Its two numbers have eight bytes each.
+const QUOTA: &[u8] = b"cairnQuota";
+const QUOTA_BYTES: &[u8] = b"quotaBytes";
+const USED_BYTES: &[u8] = b"usedBytes";
 /// Only Cairn writes this bucket, and only for a store that has a registry. Its only key has the same name.
 const REGISTRY: &[u8] = b"cairnRegistry";
 const MEMBERS: &[u8] = b"members";

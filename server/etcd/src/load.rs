@@ -11,8 +11,9 @@
 
 use super::{
     ALARM, AUTH, AUTH_ENABLED, AUTH_REVISION, AUTH_ROLES, AUTH_USERS, CLUSTER, CLUSTER_VERSION,
-    CONSISTENT_INDEX, FINISHED_COMPACTION, KEY, LEASE, LIMITS, MEMBERS, META, MemberRecord, REGISTRY,
-    SCHEDULED_COMPACTION, STORAGE_VERSION, revision_key, revision_of, save::LeaseRecord,
+    CONSISTENT_INDEX, FINISHED_COMPACTION, KEY, LEASE, LIMITS, MEMBERS, META, MemberRecord, QUOTA,
+    QUOTA_BYTES, REGISTRY, SCHEDULED_COMPACTION, STORAGE_VERSION, USED_BYTES, revision_key, revision_of,
+    save::LeaseRecord,
 };
 use crate::bbolt::{Database, ReadAt, ReadError};
 use bytes::Bytes;
@@ -21,6 +22,7 @@ use cairn_core::{
     lessor::StoredLease,
     limits::{LIMITS_MAX, Limit},
     mirror::{self, UsersStep},
+    quota::NearQuota,
     rebuild::{self, GRANTED_INDEX, TXN_RECORDS},
     registry::Registry,
     state::{alarms::Alarms, cluster_version_entry, lease_entry},
@@ -295,6 +297,14 @@ impl<R: ReadAt> EtcdDatabase<R> {
     /// If they cannot be read.
     pub fn registry(&self) -> Result<Registry> {
         decode(REGISTRY, REGISTRY, &self.value(REGISTRY, REGISTRY)?.unwrap_or_default())
+    }
+
+    /// Returns the size and the quota of the store that was saved, if Cairn has recorded them.
+    ///
+    /// # Errors
+    /// If they cannot be read.
+    pub fn near_quota(&self) -> Result<Option<NearQuota>> {
+        Ok(NearQuota::of(self.number(QUOTA, USED_BYTES)?, self.number(QUOTA, QUOTA_BYTES)?))
     }
 
     /// Returns the members that the database lists, sorted by id.

@@ -9,8 +9,8 @@
 use super::{
     ALARM, AUTH, AUTH_ENABLED, AUTH_REVISION, AUTH_ROLES, AUTH_USERS, CLUSTER, CLUSTER_VERSION, CONF_STATE,
     CONSISTENT_INDEX, ConfState, DOWNGRADE, DowngradeRecord, FINISHED_COMPACTION, KEY, LEASE, LIMITS,
-    MEMBERS, MEMBERS_REMOVED, META, MemberRecord, REGISTRY, SCHEDULED_COMPACTION, STORAGE_VERSION, TERM,
-    TOMBSTONE, revision_key,
+    MEMBERS, MEMBERS_REMOVED, META, MemberRecord, QUOTA, QUOTA_BYTES, REGISTRY, SCHEDULED_COMPACTION,
+    STORAGE_VERSION, TERM, TOMBSTONE, USED_BYTES, revision_key,
 };
 use crate::bbolt::{Layout, PairSink, WriteError};
 use cairn_core::{
@@ -18,6 +18,7 @@ use cairn_core::{
     auth::Auth,
     lessor::StoredLease,
     limits::{Limit, records::key_of},
+    quota::NearQuota,
     registry::Registry,
     state::{ClusterView, FatalError, members, stored_auth, stored_lease, stored_limits, stored_registry},
 };
@@ -63,6 +64,7 @@ pub struct StateCapture {
     pub stored: InspectedStore,
     pub leases: Vec<StoredLease>,
     pub auth: Arc<Auth>,
+    pub near_quota: Option<NearQuota>,
 }
 
 impl DatabaseImage {
@@ -78,7 +80,7 @@ impl DatabaseImage {
         let auth = Arc::new(stored_auth(stored.small_scan(SmallTree::Auth)?)?);
         let leases = stored.small_scan(SmallTree::Lease)?;
         let leases = leases.iter().map(|(_, value)| stored_lease(value)).collect::<Result<_, _>>()?;
-        DatabaseImage::at(StateCapture { stored, leases, auth }, version, wanted)
+        DatabaseImage::at(StateCapture { stored, leases, auth, near_quota: None }, version, wanted)
     }
 
     /// Plans the image of a moment in one pass through its history. `version` is the version of etcd that will read
@@ -91,13 +93,14 @@ impl DatabaseImage {
         version: Version,
         wanted: Box<dyn Fn() -> bool + Send>,
     ) -> Result<DatabaseImage, SaveError> {
-        let StateCapture { stored, mut leases, auth } = moment;
+        let StateCapture { stored, mut leases, auth, near_quota } = moment;
         leases.sort_unstable_by_key(|lease| lease.id.to_be_bytes());
         let cluster = ClusterView::restore(|tree| stored.small_scan(tree))?;
         let values = stored.small_scan(SmallTree::Meta)?;
         let limits = stored_limits(&values)?;
         let registry = stored_registry(&values)?;
-        let content = ImageContent { stored, cluster, limits, registry, leases, auth, version, wanted };
+        let content =
+            ImageContent { stored, cluster, limits, near_quota, registry, leases, auth, version, wanted };
         let layout = Layout::measure(|pairs| content.fill(pairs, ImagePass::Layout))?;
         Ok(DatabaseImage { content, layout })
     }
@@ -120,6 +123,7 @@ struct ImageContent {
     stored: InspectedStore,
     cluster: ClusterView,
     limits: Vec<Limit>,
+    near_quota: Option<NearQuota>,
     registry: Registry,
     leases: Vec<StoredLease>,
     auth: Arc<Auth>,
@@ -140,6 +144,7 @@ impl ImageContent {
         self.alarms(pairs)?;
         self.users(pairs)?;
         self.limits(pairs)?;
+        self.quota(pairs)?;
         self.registry(pairs)?;
         self.cluster(pairs)?;
         self.history(pairs, pass)?;
@@ -181,6 +186,15 @@ impl ImageContent {
         }
         for limit in &self.limits {
             pairs.pair(&key_of(&limit.subject), &limit.encode_to_vec())?;
+        }
+        Ok(())
+    }
+
+    fn quota(&self, pairs: &mut PairSink<'_>) -> Result<(), SaveError> {
+        if let Some(NearQuota { used_bytes, quota_bytes }) = self.near_quota {
+            pairs.bucket(QUOTA)?;
+            pairs.pair(QUOTA_BYTES, &quota_bytes.to_be_bytes())?;
+            pairs.pair(USED_BYTES, &used_bytes.to_be_bytes())?;
         }
         Ok(())
     }

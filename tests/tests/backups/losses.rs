@@ -7,10 +7,12 @@
 use std::fs;
 use std::process::Command;
 
+use cairn_proto::etcdserverpb::StatusRequest;
 use cairn_tests::server::{Program, Server};
 use cairn_tests::tools;
 
 use super::{Cairnctl, words};
+use crate::compression::compressed_member;
 
 const INIT: &str = "cairn init --dir=machine --name=m --address=127.0.0.1 --from SOURCE";
 /// Each makes `new`, except `init`.
@@ -122,6 +124,20 @@ async fn no_command_restores_a_backup_with_a_loss_that_was_not_accepted() {
             ),
         ],
     );
+}
+
+#[tokio::test]
+async fn no_command_restores_a_snapshot_that_may_outgrow_its_quota_without_saying_so() {
+    let mut member = compressed_member(Program::cairn()).await;
+    let tool = Cairnctl::new([&member]);
+    tool.ok("snapshot save roomy.db").await;
+    tool.ok("restore roomy.db --data-dir=roomy").await;
+    let status = member.client().await.maintenance.status(StatusRequest {}).await.expect("a status");
+    member.stop().await;
+    member.give([format!("--quota-backend-bytes={}", status.into_inner().db_size_in_use)]);
+    member.restart().await;
+    tool.ok("snapshot save full.db").await;
+    check(&tool, &[row("full.db", "quota", "x-xx--x")]);
 }
 
 #[tokio::test]

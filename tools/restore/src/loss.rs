@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Each loss that a restore can know of, its name for `--accept-loss`, and the way to avoid it.
 
-use cairn_common::text::counted;
+use cairn_common::text::{counted, size};
 use serde::{Deserialize, Serialize};
 use std::{fmt, str::FromStr};
 
@@ -85,6 +85,12 @@ pub enum Loss {
     },
     /// No store is intact, so only the newest value of each key is left.
     History,
+    /// The restored store may exceed the quota that the original fitted.
+    Quota {
+        used_bytes: u64,
+        quota_bytes: u64,
+        needed_bytes: u64,
+    },
     /// The new cluster would have the CA of members that still run.
     RunningSource {
         peer_urls: Vec<String>,
@@ -132,11 +138,12 @@ pub enum LossName {
     Leases,
     Settings,
     History,
+    Quota,
     RunningSource,
 }
 
 impl LossName {
-    pub const ALL: [LossName; 12] = [
+    pub const ALL: [LossName; 13] = [
         LossName::MissingVoters,
         LossName::LaterWrites,
         LossName::OldStore,
@@ -148,6 +155,7 @@ impl LossName {
         LossName::Leases,
         LossName::Settings,
         LossName::History,
+        LossName::Quota,
         LossName::RunningSource,
     ];
 
@@ -164,6 +172,7 @@ impl LossName {
             LossName::Leases => "leases",
             LossName::Settings => "settings",
             LossName::History => "history",
+            LossName::Quota => "quota",
             LossName::RunningSource => "running-source",
         }
     }
@@ -204,6 +213,7 @@ impl Loss {
             Loss::EndedLeases { .. } => LossName::Leases,
             Loss::Omitted { .. } => LossName::Settings,
             Loss::History => LossName::History,
+            Loss::Quota { .. } => LossName::Quota,
             Loss::RunningSource { .. } => LossName::RunningSource,
         }
     }
@@ -261,6 +271,13 @@ impl Loss {
             Loss::Omitted { .. } => "To keep them, restore a backup or a snapshot instead.",
             Loss::DamagedRevocations { .. } | Loss::History => {
                 "To avoid that, add the directory of an intact member, or restore a backup."
+            }
+            Loss::Quota { needed_bytes, .. } => {
+                return format!(
+                    "To avoid that, accept it, and give the new cluster a quota above {}: with the members' \
+                     --quota-backend-bytes if they have that flag, or else with `cairnctl setting set quota-backend-bytes`.",
+                    size(*needed_bytes)
+                );
             }
             Loss::RunningSource { .. } => {
                 "Stop those members. For a separate cluster beside them, add --copy, and first move ca.pem and ca.key \
@@ -371,6 +388,13 @@ impl fmt::Display for Loss {
                 write!(f, "the export lacks these of its store: {}.", records.join(", "))
             }
             Loss::History => write!(f, "no store is intact, so only the newest value of each key is kept."),
+            Loss::Quota { used_bytes, quota_bytes, .. } => write!(
+                f,
+                "the new cluster may refuse writes. The store used {} of its quota of {},\n\
+                 and a restore compresses it again, which can make it a fifth larger.",
+                size(*used_bytes),
+                size(*quota_bytes)
+            ),
             Loss::RunningSource { peer_urls } => write!(
                 f,
                 "the clients of the source could write to both clusters, because its members may still run, at\n  {}",

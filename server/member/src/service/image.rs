@@ -16,7 +16,12 @@ use crate::{
 };
 use aws_lc_rs::digest::{Context, SHA256};
 use bytes::Bytes;
-use cairn_core::{RpcError, Version, mirror::HALF_COPIED, quota::exceeded_quota, state::ClusterView};
+use cairn_core::{
+    RpcError, Version,
+    mirror::HALF_COPIED,
+    quota::{NearQuota, exceeded_quota},
+    state::ClusterView,
+};
 use cairn_engine::io::uncached;
 use cairn_etcd::{DatabaseImage, SaveError, StateCapture, bbolt::WriteError};
 use cairn_insight::EventKind;
@@ -173,7 +178,12 @@ fn moment(shared: &SharedState) -> Result<Option<StateCapture>, SaveError> {
             return Ok(None);
         }
     }
-    Ok(Some(StateCapture { stored, leases, auth: shared.auth.users.auth() }))
+    let db = &shared.disk.db;
+    // A restore packs the pages, so only new dictionaries can make a store larger.
+    let is_compressed = db.stats().saved_bytes > 0;
+    let quota_bytes = shared.cluster.settings.quota().unwrap_or_default();
+    let near_quota = if is_compressed { NearQuota::of(db.held_bytes(), quota_bytes) } else { None };
+    Ok(Some(StateCapture { stored, leases, auth: shared.auth.users.auth(), near_quota }))
 }
 
 /// Collects an image in blocks.

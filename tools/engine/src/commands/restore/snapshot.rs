@@ -11,12 +11,13 @@ use std::path::{Path, PathBuf};
 
 use cairn_backup::files::SnapshotFile;
 use cairn_backup::load;
+use cairn_core::quota::NearQuota;
 use cairn_engine::Db;
 use cairn_etcd::{
     EtcdDatabase, LoadError, LoadSummary, LogReplayer, Release, ReplayError, ReplaySummary, log::EtcdEntry,
 };
 use cairn_mvcc::{SCHEMA, StoredChange};
-use cairn_restore::{Accepted, Plan, SourceEnd};
+use cairn_restore::{Accepted, Loss, Plan, SourceEnd};
 use serde::Serialize;
 use serde_json::json;
 
@@ -85,7 +86,14 @@ pub(super) fn inspect(
     };
     let revision = database.changes(add_to_crc).map_err(|error| refused(file, error))?;
     let source = format!("{}, {}, at revision {revision}", file.display(), size(file_bytes));
+    let mut losses = Vec::new();
+    // `etcdutl` has no flag with which to accept a loss.
+    if !has_etcd_ids && let Some(near) = database.near_quota().map_err(|error| refused(file, error))? {
+        let NearQuota { used_bytes, quota_bytes } = near;
+        losses.push(Loss::Quota { used_bytes, quota_bytes, needed_bytes: near.restored_bytes_max() });
+    }
     let plan = Plan {
+        losses,
         facts: vec![("snapshot".to_owned(), source)],
         end: SourceEnd { revision, ..SourceEnd::default() },
         highest_revision: revision,
