@@ -246,6 +246,15 @@ fn no_file_has_an_erased_secret_of_kubernetes() {
 }
 
 #[test]
+#[ignore = "only `cargo xtask full` runs it"]
+fn kube_apiserver_runs_on_through_a_restore_and_a_lost_quorum() {
+    if runs() {
+        let apiserver = kubernetes().join("kube-apiserver");
+        check("restoring_kubernetes.py", &[&tools::cairn(), &tools::cairnctl(), &apiserver]);
+    }
+}
+
+#[test]
 fn an_etcd_with_users_moves_into_a_cluster_of_init() {
     if let Some(etcd) = runs().then(tools::etcd).flatten() {
         check("arriving.py", &[&tools::cairn(), &tools::cairnctl(), &etcd.etcd]);
