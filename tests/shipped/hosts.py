@@ -33,6 +33,7 @@ CLOCK = (
 def prepare(debian: str, package: str) -> None:
     """Makes the network, and the system that each disk begins with."""
     sh(f"ip link add lan up type bridge; ip address add {OWN_ADDRESS}/24 dev lan")
+    sh("ip link add lab up type bridge")
     sh(f"mkdir -p base/root srv/clocks; chmod 777 srv; tar -xf {debian} -C base/root; cp {package} srv/cairn.deb")
     sh(f"cp /usr/lib/*/faketime/libfaketimeMT.so.1 base/root{FAKETIME}; cp {package} base/root/cairn.deb")
     sh("chroot base/root dpkg -i /cairn.deb; chroot base/root systemctl mask getty.target systemd-logind")
@@ -44,9 +45,11 @@ def prepare(debian: str, package: str) -> None:
 class Host:
     all: ClassVar[list["Host"]] = []
 
-    def __init__(self, number: int | None = None) -> None:
+    def __init__(self, number: int | None = None, original: "Host | None" = None) -> None:
+        """A clone has the disk and the address of its `original`, and a network that only clones share."""
         number = number or next(NUMBERS)
-        self.name, self.address = f"m{number}", f"{NETWORK}.{number}"
+        self.name = f"m{number}"
+        self.address: str = original.address if original else f"{NETWORK}.{number}"
         self.home = Path(self.name).absolute()
         # This program sees the member's keys here, while the machine has power.
         self.pki = self.home / "root/var/lib/cairn-pki"
@@ -54,9 +57,14 @@ class Host:
         self.inside: Callable[[str], str] | None = None
         self.network = f"{self.home}/net"
         sh(f"mkdir -p {self.home}/{{disk,root}}; touch {self.network}; unshare --net={self.network} true")
-        sh(f"ip link add {self.name} master lan up type veth peer name eth0 netns {self.network}")
+        bridge = "lab" if original else "lan"
+        sh(f"ip link add {self.name} master {bridge} up type veth peer name eth0 netns {self.network}")
         self.ip(f"address add {self.address}/24 dev eth0", "link set eth0 up", "link set lo up")
-        sh(f"truncate -s {DISK_MIB}M {self.home}/image; mkfs.ext4 -q -E lazy_journal_init=1 {self.home}/image")
+        if original:
+            assert not original.inside, "a disk is copied only while its machine is off"
+            sh(f"cp --sparse=always {original.home}/image {self.home}/image")
+        else:
+            sh(f"truncate -s {DISK_MIB}M {self.home}/image; mkfs.ext4 -q -E lazy_journal_init=1 {self.home}/image")
         Host.all.append(self)
         self.set_clock(0)
         self.switch_on()

@@ -19,15 +19,15 @@ from collections.abc import Iterator
 import hosts
 from hosts import Host
 from living import Cluster, note
-from procedures import PROCEDURES, revert_disks
+from procedures import PROCEDURES, clone_machines, revert_disks
 from support import sh, until
 
 DEBIAN, PACKAGE, ETCD, RECIPIENT, IDENTITY, SEED, LENGTH = sys.argv[1:]
 CLOCK_OFFSETS_S = [-25 * 86_400, -3600, 3600, 20 * 86_400]
 TROUBLES = ["none", "none", "power-midway", "slow-link", "clock", "cut-link", "power", "blackout"]
-# This one ends in a recovery, for which the short lives have no time.
+# The short lives have no time for these.
 if LENGTH != "half":
-    TROUBLES.append("reverted-disks")
+    TROUBLES += ["reverted-disks", "clones"]
 
 
 def sequence(seed: int) -> list[str]:
@@ -87,6 +87,8 @@ def afterwards(trouble: str) -> None:
             host.switch_on()
     if trouble == "reverted-disks":
         revert_disks(cluster)
+    if trouble == "clones":
+        clone_machines(cluster)
 
 
 def print_logs() -> None:

@@ -8,6 +8,7 @@ Never     restores a source that ends before a revocation. The manual says to re
 
 import itertools
 import json
+import re
 from collections.abc import Callable
 
 from hosts import OWN_ADDRESS, Host
@@ -166,6 +167,57 @@ def revert_disks(cluster: Cluster) -> None:
     intact.kill_member()
     cluster.take_as_production(intact, found(cluster, intact, RECOVERY), kept)
     cluster.finish_recovery()
+
+
+def clone_machines(cluster: Cluster) -> None:
+    """All machines are cloned into another network. Both copies take writes, and back up to one target."""
+    cluster.start_backup(cluster.any())
+    for host in cluster.hosts:
+        host.cut_power()
+    clones = [Host(original=host) for host in cluster.hosts]
+    for host in cluster.hosts:
+        host.switch_on()
+    copies = {"original": cluster.any(), "clone": clones[0]}
+    prefix = f"/fork-{next(cluster.names)}/"
+
+    def write_to_both(name: str) -> None:
+        def write(copy: str) -> None:
+            until(f"a write to the {copy}", lambda: copies[copy].ctl(f"put {prefix}{copy}-{name} v", None) == "OK")
+
+        for copy in cluster.rng.sample(sorted(copies), len(copies)):
+            write(copy)
+
+    def has_forked() -> bool:
+        write_to_both(str(next(cluster.names)))
+        return len(cluster.timelines()) > 1
+
+    until("a second timeline", has_forked, interval_s=1)
+    write_to_both("last")
+    until("a backup of the original", lambda: "original-last" in restored_keys(cluster, prefix), interval_s=1)
+    note("clones write to one backup")
+    for clone in clones:
+        clone.destroy()
+    # The timelines of the clones have the cluster's ID, by which the operator chooses one.
+    cluster.start_backup(cluster.any())
+
+
+def restored_keys(cluster: Cluster, prefix: str) -> set[str]:
+    """Restores the end of each timeline, which must have the keys of only one copy, or else be refused."""
+    assert cluster.backup
+    host = cluster.any()
+    restored: set[str] = set()
+    for timeline in cluster.timelines():
+        source = f"{cluster.backup[1]} --line={timeline['line']} --identity-file=age.key"
+        status, said = run_accepting(host, f"cairnctl restore {source} --data-dir=/var/tmp/trial")
+        if status != 0:
+            assert "has two histories" in said, said
+            note("a timeline with two histories is refused")
+            continue
+        keys = set(re.findall(rf"{prefix}(\S+)", host.run(f"engine dump /var/tmp/trial --prefix {prefix}")))
+        host.run("rm -r /var/tmp/trial")
+        assert len({key.split("-")[0] for key in keys}) <= 1, f"a restore has mixed two histories: {sorted(keys)}"
+        restored |= keys
+    return restored
 
 
 def found(cluster: Cluster, host: Host, flags: str, between: Callable[[], None] = lambda: None) -> str:
