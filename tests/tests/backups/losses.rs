@@ -137,6 +137,7 @@ async fn no_command_restores_a_snapshot_that_may_outgrow_its_quota_without_sayin
     member.give([format!("--quota-backend-bytes={}", status.into_inner().db_size_in_use)]);
     member.restart().await;
     tool.ok("snapshot save full.db").await;
+    tool.ok("backup verify full.db --offline").await;
     check(&tool, &[row("full.db", "quota", "x-xx--x")]);
 }
 

@@ -274,8 +274,8 @@ impl Loss {
             }
             Loss::Quota { needed_bytes, .. } => {
                 return format!(
-                    "To avoid that, accept it, and give the new cluster a quota above {}: with the members' \
-                     --quota-backend-bytes if they have that flag, or else with `cairnctl setting set quota-backend-bytes`.",
+                    "Give the new cluster a quota above {}. Raise the members' --quota-backend-bytes if they have that \
+                     flag, or else run `cairnctl setting set quota-backend-bytes` after the restore.",
                     size(*needed_bytes)
                 );
             }

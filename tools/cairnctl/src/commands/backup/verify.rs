@@ -41,6 +41,7 @@ use cairn_engine_tool::{
 };
 use cairn_insight::{ChangesRequest, ChangesResponse};
 use cairn_proto::{errors, etcdserverpb::HashKvResponse};
+use cairn_restore::LossName;
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
@@ -408,7 +409,10 @@ async fn verify(
 /// Restores a snapshot, or a backup of `engine`. It has no id of its history, so the hash alone is compared.
 async fn verify_file(file: &Path, client: Option<&Client>, work_dir: &Path) -> Outcome<Verification> {
     let args = RestoreArgs { file: file.to_owned(), dir: work_dir.join("store"), ..RestoreArgs::default() };
-    if let Err(error) = tasks::restore(RestoreRequest::of_backup(args.clone())) {
+    // No member starts on this store, so it needs no room for writes.
+    let request =
+        RestoreRequest { accepted: vec![LossName::Quota], ..RestoreRequest::of_backup(args.clone()) };
+    if let Err(error) = tasks::restore(request) {
         let checked = SnapshotFile::open(file, work_dir).and_then(|snapshot| snapshot.check());
         let is_damaged = checked.is_err_and(|error| error.is_damage());
         let code = if is_damaged { FailureCode::Different } else { FailureCode::Error };
