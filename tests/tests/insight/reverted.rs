@@ -99,6 +99,25 @@ async fn a_recovery_refuses_a_member_that_is_too_far_behind_to_compare() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_recovery_loses_nothing_beside_a_member_that_has_just_received_a_snapshot() {
+    let program = Program::cairn().arg("--snapshot-catchup-entries=1");
+    let mut servers = Vec::from_iter((0..3).map(|_| Server::idle(program.clone())));
+    Server::found_cluster(&mut servers).await;
+    servers[2].stop().await;
+    outrun_absent_member(&servers[..2]).await;
+    servers[2].restart().await;
+    assert!(servers[2].log().contains("applied snapshot"));
+    let operator = Operator::of(&servers);
+    operator.ok(&["endpoint", "health"]);
+    servers.iter_mut().for_each(Server::kill);
+    let [whole, caught_up] = [0, 2].map(|member| servers[member].data_dir().display().to_string());
+    for dirs in [[&whole, &caught_up], [&caught_up, &whole]] {
+        let plan = operator.run(&["recover", dirs[0], dirs[1]]);
+        assert!(plan.code == 0 && plan.out.contains("nothing: every"), "{}{}", plan.out, plan.err);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn reverted_disks_stop_the_cluster_until_an_operator_gives_the_intact_member_up() {
     let mut servers = revert_majority(Program::cairn()).await;
     let majority = Operator::of(&servers[..2]);

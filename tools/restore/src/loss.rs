@@ -232,8 +232,9 @@ impl Loss {
                 "A recovery keeps only one history. For that member's, name only its directory, and accept `missing-voters`."
             }
             Loss::NotCompared { .. } => {
-                "If no disk was reverted, that member has no such writes. If one was, and you want that member's history, \
-                 name only its directory, and accept `missing-voters`."
+                "If no disk was reverted, it has no such writes. Try without its directory then, because accepting this \
+                 loss also compacts the history.\n\
+                 To keep that member's writes instead, name only its directory, and accept `missing-voters`."
             }
             Loss::Replaced => "To avoid that, recover that cluster, or restore its backup.",
             Loss::LaterTimeline { .. } => {

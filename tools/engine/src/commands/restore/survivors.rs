@@ -87,6 +87,15 @@ struct Survivor {
     first_index: u64,
 }
 
+/// How the committed entries of a member relate to the newest log.
+enum Comparison {
+    Contained,
+    /// The newest log lacks one of them. Only reverted disks can cause that.
+    Outvoted,
+    /// The newest member has released every entry at which the two could be compared.
+    TooFarBehind,
+}
+
 #[derive(Serialize)]
 pub(super) struct Survivors {
     /// The newest comes first.
@@ -306,35 +315,33 @@ impl Survivor {
         })
     }
 
-    fn committed(&self) -> u64 {
+    fn compare_with(&self, newest: &Survivor) -> Comparison {
         // The WAL records its commit index late, but a checkpoint has only committed entries.
-        self.log.hard_state.commit.max(self.log.base.index).min(self.index)
-    }
-
-    /// Returns whether `newest` has released every entry at which the two could be compared.
-    fn is_far_behind(&self, newest: &Survivor) -> bool {
-        self.index > 0 && newest.first_index > self.committed().max(self.first_index)
-    }
-
-    /// Returns whether it has committed an entry that `newest` lacks. Only reverted disks can cause that.
-    fn is_outvoted_by(&self, newest: &Survivor) -> bool {
-        let commit = self.committed();
+        let commit = self.log.hard_state.commit.max(self.log.base.index).min(self.index);
         if commit > newest.index {
-            return true;
+            return Comparison::Outvoted;
         }
         let first = commit.saturating_sub(ENTRIES_COMPARED).max(self.first_index).max(newest.first_index);
         let own = self.entries_from(first);
         let others = newest.entries_from(first);
-        let differs = |own: &Entry| {
-            let Ok(found) = others.binary_search_by_key(&own.index, |other| other.index) else {
-                return false;
-            };
-            let other = &others[found];
-            // Reverted members may have used a term again. Each founder encodes the first changes of the members by
-            // itself, so only requests must have equal bytes.
-            own.term != other.term || (own.kind == REQUEST && own.data != other.data)
-        };
-        own.iter().take_while(|entry| entry.index <= commit).any(differs)
+        let counterpart = |own: &Entry| others.binary_search_by_key(&own.index, |other| other.index).ok();
+        let pairs = Vec::from_iter(own.iter().filter_map(|own| Some((own, &others[counterpart(own)?]))));
+        // Reverted members may have used a term again. Each founder encodes the first changes of the members by itself,
+        // so only requests must have equal bytes.
+        let first_difference = pairs
+            .iter()
+            .find(|(own, other)| own.term != other.term || (own.kind == REQUEST && own.data != other.data));
+        if first_difference.is_some_and(|(own, _)| own.index <= commit) {
+            return Comparison::Outvoted;
+        }
+        let is_commit_released = self.index > 0 && newest.first_index > commit.max(self.first_index);
+        // Two Raft logs that share later entries also share all earlier ones.
+        let shares_later_entries = !pairs.is_empty() && first_difference.is_none();
+        if is_commit_released && !shares_later_entries {
+            Comparison::TooFarBehind
+        } else {
+            Comparison::Contained
+        }
     }
 
     /// Returns its entries from `first` on. If its WAL is damaged there, it returns those after its store, which are
@@ -442,7 +449,10 @@ impl Survivors {
     }
 
     fn from_survivors(mut survivors: Vec<Survivor>, damaged: Vec<DamagedDir>) -> Outcome<Survivors> {
-        survivors.sort_by_key(|survivor| std::cmp::Reverse((survivor.term, survivor.index)));
+        // Of logs with the same end, the longest can be compared with the most others.
+        survivors.sort_by_key(|survivor| {
+            (std::cmp::Reverse((survivor.term, survivor.index)), survivor.first_index)
+        });
         let Some(newest) = survivors.first() else {
             let all: Vec<&str> = damaged.iter().map(|damaged| damaged.damage.as_str()).collect();
             return Err(every_directory_is_damaged(&all.join("; ")));
@@ -488,10 +498,15 @@ impl Survivors {
             survivors.iter().any(|survivor| survivor.member_id == *id && !survivor.stopped_for.is_empty())
         };
         outvoted.retain(|id| !has_caught_up(id));
-        let ahead = survivors[1..].iter().filter(|survivor| survivor.is_outvoted_by(newest));
-        outvoted.extend(ahead.map(|survivor| survivor.member_id.clone()));
-        let far_behind = survivors[1..].iter().filter(|survivor| survivor.is_far_behind(newest));
-        let not_compared = BTreeSet::from_iter(far_behind.map(|survivor| survivor.member_id.clone()));
+        let mut not_compared = BTreeSet::new();
+        for survivor in &survivors[1..] {
+            let ids = match survivor.compare_with(newest) {
+                Comparison::Contained => continue,
+                Comparison::Outvoted => &mut outvoted,
+                Comparison::TooFarBehind => &mut not_compared,
+            };
+            ids.insert(survivor.member_id.clone());
+        }
         let may_be_split = was_reverted || !outvoted.is_empty() || !not_compared.is_empty();
         Ok(Survivors {
             survivors,
