@@ -88,7 +88,7 @@ class FlagsCluster:
             member.kill()
             member.wait()
         stop(survivor)
-        says("cairnctl recover restored-f1", REFUSAL, 1)
+        says("cairnctl recover restored-f1", "Loss `missing-voters`")
         self.make_members(f"cairnctl recover restored-f1 {REFUSAL}", "recovered")
 
 
