@@ -206,7 +206,8 @@ def restored_keys(cluster: Cluster, prefix: str) -> set[str]:
     assert cluster.backup
     host = cluster.any()
     restored: set[str] = set()
-    for timeline in cluster.timelines():
+    # A new timeline has no span while its first base is written.
+    for timeline in [timeline for timeline in cluster.timelines() if timeline["spans"]]:
         source = f"{cluster.backup[1]} --line={timeline['line']} --identity-file=age.key"
         status, said = run_accepting(host, f"cairnctl restore {source} --data-dir=/var/tmp/trial")
         if status != 0:
