@@ -458,6 +458,18 @@ fn the_values_of_the_chart_reach_a_real_api_server() {
     check("chart_values.py", &[&tools::cairn(), &tools::cairnctl(), &chart, &helm, &kubernetes()]);
 }
 
+#[test]
+#[ignore = "only `cargo xtask full` runs it"]
+fn no_sync_of_argo_cd_deletes_a_restored_volume() {
+    if !runs() {
+        return;
+    }
+    let dir = tempdir().expect("a directory");
+    let chart = tools::release(dir.path()).chart().expect("the chart is made");
+    let [helm, kubectl, argo_cd] = ["helm", "kubernetes-tools", "argo-cd"].map(fixture_of_row);
+    check("argo_cd.py", &[&tools::cairn(), &chart, &helm, &kubernetes(), &kubectl, &argo_cd]);
+}
+
 /// A node in User-mode Linux has one slow CPU, and the scenes start about a hundred pods on it.
 const KUBELET_LIMIT_S: u32 = 7200;
 

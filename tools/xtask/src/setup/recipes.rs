@@ -354,6 +354,17 @@ pub(super) const FIXTURES: &[Fixture] = &[
         ..PLAIN
     },
     Fixture {
+        name: "argo-cd",
+        what: "micromamba and go: Argo CD 3.4 with its CRDs, and Redis",
+        packages: &["go"],
+        recipe: r#"
+            conda argocd-cli=3.4.3 env
+            conda redis-server redis
+            go mod download github.com/argoproj/argo-cd/v3@v3.4.3
+            install -Dm644 -t crds "$(go env GOMODCACHE)"/github.com/argoproj/argo-cd/v3@v3.4.3/manifests/crds/*-crd.yaml"#,
+        ..PLAIN
+    },
+    Fixture {
         name: "kubernetes-tools",
         what: "micromamba: kubectl and kube-proxy 1.34, and CoreDNS",
         packages: &["nft", "ip", "openssl"],
