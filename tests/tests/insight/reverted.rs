@@ -111,10 +111,12 @@ async fn a_recovery_loses_nothing_beside_a_member_that_has_just_received_a_snaps
     operator.ok(&["endpoint", "health"]);
     servers.iter_mut().for_each(Server::kill);
     let [whole, caught_up] = [0, 2].map(|member| servers[member].data_dir().display().to_string());
-    for dirs in [[&whole, &caught_up], [&caught_up, &whole]] {
-        let plan = operator.run(&["recover", dirs[0], dirs[1]]);
+    let plans =
+        [[&whole, &caught_up], [&caught_up, &whole]].map(|dirs| operator.run(&["recover", dirs[0], dirs[1]]));
+    for plan in &plans {
         assert!(plan.code == 0 && plan.out.contains("nothing: every"), "{}{}", plan.out, plan.err);
     }
+    assert_eq!(plans[0].out, plans[1].out, "the order of the arguments decides nothing");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -232,8 +232,8 @@ impl Loss {
                 "A recovery keeps only one history. For that member's, name only its directory, and accept `missing-voters`."
             }
             Loss::NotCompared { .. } => {
-                "If no disk was reverted, it has no such writes. Try without its directory then, because accepting this \
-                 loss also compacts the history.\n\
+                "If no disk was reverted, it has no such writes, and you can accept this loss. With --bump-revision 0, \
+                 `cairnctl recover` then also keeps the history.\n\
                  To keep that member's writes instead, name only its directory, and accept `missing-voters`."
             }
             Loss::Replaced => "To avoid that, recover that cluster, or restore its backup.",

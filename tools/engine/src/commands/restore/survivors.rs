@@ -9,6 +9,7 @@
 //!           5. if damage may have taken an acknowledged revocation, only root keeps its roles.
 //! Never     changes the directories that it compares.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
@@ -326,21 +327,23 @@ impl Survivor {
         let others = newest.entries_from(first);
         let counterpart = |own: &Entry| others.binary_search_by_key(&own.index, |other| other.index).ok();
         let pairs = Vec::from_iter(own.iter().filter_map(|own| Some((own, &others[counterpart(own)?]))));
-        // Reverted members may have used a term again. Each founder encodes the first changes of the members by itself,
-        // so only requests must have equal bytes.
-        let first_difference = pairs
-            .iter()
-            .find(|(own, other)| own.term != other.term || (own.kind == REQUEST && own.data != other.data));
-        if first_difference.is_some_and(|(own, _)| own.index <= commit) {
-            return Comparison::Outvoted;
-        }
-        let is_commit_released = self.index > 0 && newest.first_index > commit.max(self.first_index);
-        // Two Raft logs that share later entries also share all earlier ones.
-        let shares_later_entries = !pairs.is_empty() && first_difference.is_none();
-        if is_commit_released && !shares_later_entries {
-            Comparison::TooFarBehind
-        } else {
-            Comparison::Contained
+        // A leader writes each index once, so other bytes in the same term show that reverted members have used it again.
+        // Only requests count, because each founder encodes the first changes of the members by itself.
+        let is_term_reused = pairs.iter().any(|(own, other)| {
+            own.term == other.term
+                && (own.kind != other.kind || (own.kind == REQUEST && own.data != other.data))
+        });
+        // Two Raft logs that share a request also share all entries before it.
+        let shares_later_request = pairs.iter().any(|(own, other)| {
+            own.index >= commit && own.term == other.term && own.kind == REQUEST && !own.data.is_empty()
+        });
+        let own_term = term_at(commit, self.log.base, &self.log.entries);
+        match term_at(commit, newest.log.base, &others) {
+            _ if is_term_reused => Comparison::Outvoted,
+            Some(term) if Some(term) == own_term => Comparison::Contained,
+            Some(_) => Comparison::Outvoted,
+            None if commit == 0 || shares_later_request => Comparison::Contained,
+            None => Comparison::TooFarBehind,
         }
     }
 
@@ -407,6 +410,14 @@ impl Survivor {
     }
 }
 
+/// Returns the term of an entry, if it is the last one in the store or among `entries`.
+fn term_at(index: u64, store: LogBase, entries: &[Entry]) -> Option<u64> {
+    if index == store.index {
+        return Some(store.term);
+    }
+    entries.iter().find(|entry| entry.index == index).map(|entry| entry.term)
+}
+
 /// Root keeps its roles, because somebody must grant the others again, and `cairn init` continues as root.
 fn suspension_of(auth: &Auth) -> Suspension<'_> {
     Suspension { auth, spared: Some(ROOT.as_bytes()) }
@@ -449,9 +460,10 @@ impl Survivors {
     }
 
     fn from_survivors(mut survivors: Vec<Survivor>, damaged: Vec<DamagedDir>) -> Outcome<Survivors> {
-        // Of logs with the same end, the longest can be compared with the most others.
-        survivors.sort_by_key(|survivor| {
-            (std::cmp::Reverse((survivor.term, survivor.index)), survivor.first_index)
+        // Of logs with the same end, the longest can be compared with the most others. Reverted disks can give two
+        // histories the same end, and every run must then choose the same one, whatever the order of its arguments.
+        survivors.sort_by_cached_key(|survivor| {
+            (Reverse((survivor.term, survivor.index)), survivor.first_index, survivor.member_id.clone())
         });
         let Some(newest) = survivors.first() else {
             let all: Vec<&str> = damaged.iter().map(|damaged| damaged.damage.as_str()).collect();
