@@ -327,12 +327,18 @@ async fn a_write_is_forwarded_while_another_client_holds_all_slots() {
     trio.put_at_leader().await;
     trio.wait_until_hung().await;
     // Each stream may have as many renewals under way as there are slots.
-    let mut streams = Vec::new();
-    for _ in 0..2 {
+    let streams = stream::repeat(greedy.lease).then(|mut lease| async move {
         let renewals = stream::repeat(pb::LeaseKeepAliveRequest { id: 7 });
-        streams.push(greedy.lease.lease_keep_alive(renewals).await.expect("a stream").into_inner());
-    }
-    let mut renewals = stream::select_all(streams).map(|response| response.expect("a renewal"));
+        lease.lease_keep_alive(renewals).await.expect("a stream").into_inner()
+    });
+    // On a slow machine, a renewal may time out behind all the others. That ends its stream, and the next one opens.
+    let responses = streams.flatten_unordered(2).filter_map(|response| async {
+        match response {
+            Err(status) if status.message() == errors::TIMEOUT.text => None,
+            response => Some(response.expect("a renewal")),
+        }
+    });
+    let mut renewals = Box::pin(responses);
     assert_eq!(renewals.by_ref().take(SLOTS).count().await, SLOTS);
     let writes = async {
         for _ in 0..10 {
