@@ -20,6 +20,7 @@ DEBIAN, PACKAGE, ETCDCTL, *APISERVER = sys.argv[1:]
 # These addresses are reserved for tests.
 ADDRESSES = [f"198.18.0.{number}" for number in (1, 2, 3)]
 ENDPOINTS = ",".join(f"https://{address}:2379" for address in ADDRESSES)
+NETWORK_DELAY_S = 13
 CERTS = "m3/root/srv/kubernetes.certs"
 
 
@@ -34,6 +35,12 @@ def install(stack: contextlib.ExitStack, number: int, address: str) -> Callable[
     return inside
 
 
+def delay_network(inside: Callable[[str], str]) -> None:
+    """As on a machine that still boots, the member's start then waits longer than a process usually takes to appear."""
+    unit = "--property=Type=oneshot --property=Before=cairn.service --no-block"
+    sh(inside(f"systemd-run {unit} sleep {NETWORK_DELAY_S}"))
+
+
 def run_kubernetes(program: str) -> None:
     ApiServer(program, ENDPOINTS, CERTS).create("joined")
     says(machines[0]("cairnctl get /registry/namespaces/joined --keys-only"), "joined")
@@ -43,6 +50,7 @@ def run_kubernetes(program: str) -> None:
 sh("ip link add lan up type bridge; ip address add 198.18.0.254/24 dev lan")
 with contextlib.ExitStack() as stack:
     machines = [install(stack, number, address) for number, address in enumerate(ADDRESSES, 1)]
+    delay_network(machines[0])
     line, began = "sudo cairn init", time.monotonic()
     for inside in machines:
         said = sh(inside(line.removeprefix("sudo ")))

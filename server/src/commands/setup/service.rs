@@ -54,10 +54,13 @@ pub(super) fn log_tail(file: &Path) -> String {
 }
 
 impl MemberService {
+    /// Also returns true if systemd is about to start the member.
     pub(super) fn is_running(&self) -> bool {
         match self {
             MemberService::Systemd => {
-                systemctl(&["show", "--value", "--property=MainPID"]).is_ok_and(|pid| pid != "0")
+                // On a machine that still boots, the start is a job that waits for the network, without a process.
+                let values = systemctl(&["show", "--value", "--property=MainPID,Job"]);
+                values.is_ok_and(|values| values != "0")
             }
             MemberService::Background(dir) => {
                 File::open(dir.join(PID_FILE)).is_ok_and(|file| file.try_lock_shared().is_err())
