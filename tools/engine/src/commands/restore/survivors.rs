@@ -333,13 +333,18 @@ impl Survivor {
             own.term == other.term
                 && (own.kind != other.kind || (own.kind == REQUEST && own.data != other.data))
         });
+        // With a reused term, two histories may agree at the commit index, such as on a leader's empty entry.
+        let differs_before_commit =
+            pairs.iter().any(|(own, other)| own.index < commit && own.term != other.term);
+        if is_term_reused || differs_before_commit {
+            return Comparison::Outvoted;
+        }
         // Two Raft logs that share a request also share all entries before it.
         let shares_later_request = pairs.iter().any(|(own, other)| {
             own.index >= commit && own.term == other.term && own.kind == REQUEST && !own.data.is_empty()
         });
         let own_term = term_at(commit, self.log.base, &self.log.entries);
         match term_at(commit, newest.log.base, &others) {
-            _ if is_term_reused => Comparison::Outvoted,
             Some(term) if Some(term) == own_term => Comparison::Contained,
             Some(_) => Comparison::Outvoted,
             None if commit == 0 || shares_later_request => Comparison::Contained,
