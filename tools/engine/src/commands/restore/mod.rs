@@ -8,6 +8,7 @@
 //! Never     prints, or changes the source.
 
 mod backup_file;
+mod comparison;
 mod etcd_dirs;
 pub(crate) mod point;
 pub(crate) mod report;

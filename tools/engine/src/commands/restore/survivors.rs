@@ -31,6 +31,7 @@ use cairn_restore::{Accepted, Loss, Plan, SourceEnd, users_of};
 use serde::Serialize;
 use tempfile::TempDir;
 
+use super::comparison::{Comparison, Position, compare, term_at};
 use super::report::{RestoreReport, to_json};
 use super::{DamagedDir, Source};
 use crate::cli;
@@ -86,15 +87,6 @@ struct Survivor {
     /// The first entry that it still has. The WAL keeps some from before the store's checkpoint.
     #[serde(skip)]
     first_index: u64,
-}
-
-/// How the committed entries of a member relate to the newest log.
-enum Comparison {
-    Contained,
-    /// The newest log lacks one of them. Only reverted disks can cause that.
-    Outvoted,
-    /// The newest member has released every entry at which the two could be compared.
-    TooFarBehind,
 }
 
 #[derive(Serialize)]
@@ -323,33 +315,13 @@ impl Survivor {
             return Comparison::Outvoted;
         }
         let first = commit.saturating_sub(ENTRIES_COMPARED).max(self.first_index).max(newest.first_index);
-        let own = self.entries_from(first);
-        let others = newest.entries_from(first);
-        let counterpart = |own: &Entry| others.binary_search_by_key(&own.index, |other| other.index).ok();
-        let pairs = Vec::from_iter(own.iter().filter_map(|own| Some((own, &others[counterpart(own)?]))));
-        // A leader writes each index once, so other bytes in the same term show that reverted members have used it again.
-        // Only requests count, because each founder encodes the first changes of the members by itself.
-        let is_term_reused = pairs.iter().any(|(own, other)| {
-            own.term == other.term
-                && (own.kind != other.kind || (own.kind == REQUEST && own.data != other.data))
-        });
-        // With a reused term, two histories may agree at the commit index, such as on a leader's empty entry.
-        let differs_before_commit =
-            pairs.iter().any(|(own, other)| own.index < commit && own.term != other.term);
-        if is_term_reused || differs_before_commit {
-            return Comparison::Outvoted;
-        }
-        // Two Raft logs that share a request also share all entries before it.
-        let shares_later_request = pairs.iter().any(|(own, other)| {
-            own.index >= commit && own.term == other.term && own.kind == REQUEST && !own.data.is_empty()
-        });
-        let own_term = term_at(commit, self.log.base, &self.log.entries);
-        match term_at(commit, newest.log.base, &others) {
-            Some(term) if Some(term) == own_term => Comparison::Contained,
-            Some(_) => Comparison::Outvoted,
-            None if commit == 0 || shares_later_request => Comparison::Contained,
-            None => Comparison::TooFarBehind,
-        }
+        let term = term_at(commit, &self.log.entries, self.checkpoint()).unwrap_or(self.term);
+        let commit = Position { index: commit, term };
+        compare(commit, &self.entries_from(first), &newest.entries_from(first), newest.checkpoint())
+    }
+
+    fn checkpoint(&self) -> Position {
+        Position { index: self.log.base.index, term: self.log.base.term }
     }
 
     /// Returns its entries from `first` on. If its WAL is damaged there, it returns those after its store, which are
@@ -413,14 +385,6 @@ impl Survivor {
             Ok(())
         })
     }
-}
-
-/// Returns the term of an entry, if it is the last one in the store or among `entries`.
-fn term_at(index: u64, store: LogBase, entries: &[Entry]) -> Option<u64> {
-    if index == store.index {
-        return Some(store.term);
-    }
-    entries.iter().find(|entry| entry.index == index).map(|entry| entry.term)
 }
 
 /// Root keeps its roles, because somebody must grant the others again, and `cairn init` continues as root.
