@@ -184,19 +184,35 @@ pub(super) async fn members(server: &Server) -> (u64, u64, Vec<pb::Member>) {
     (id(&list[0]), id(&list[1]), members)
 }
 
+/// Repeats a change of the members until it is accepted.
+///
+/// etcd before 3.6 drops a change, and never answers it, if it arrives before Raft has noted the one before as applied
+/// (etcd issue 15528). A write that goes through Raft in between rules that out. This one changes nothing.
+pub(super) async fn change_members<T>(
+    server: &Server,
+    change: impl AsyncFn(Client) -> Result<T, tonic::Status>,
+) -> T {
+    let client = server.client().await;
+    let nothing = pb::DeleteRangeRequest { key: "absent".into(), ..Default::default() };
+    accepted(async || {
+        client.kv.clone().delete_range(nothing.clone()).await?;
+        change(client.clone()).await
+    })
+    .await
+}
+
 /// Adds a member as kubeadm does: as a learner that is then promoted.
 pub(super) async fn join(servers: &mut Vec<Server>, program: &Program) {
     let promote = pb::MemberPromoteRequest { id: add_learner(servers, program).await };
-    let cluster = servers[0].client().await.cluster;
-    accepted(async || cluster.clone().member_promote(promote).await).await;
+    change_members(&servers[0], async |mut client| client.cluster.member_promote(promote).await).await;
 }
 
 /// Adds a learner, starts it, and returns its ID.
 pub(super) async fn add_learner(servers: &mut Vec<Server>, program: &Program) -> u64 {
     let mut new = Server::idle(program.clone());
-    let cluster = servers[0].client().await.cluster;
     let add = pb::MemberAddRequest { peer_urls: vec![new.peer_url()], is_learner: true };
-    let added = accepted(async || cluster.clone().member_add(add.clone()).await).await.into_inner();
+    let added =
+        change_members(&servers[0], async |mut client| client.cluster.member_add(add.clone()).await).await;
     // The new member asks any of the others for the list, so each must have applied the addition.
     for server in servers.iter() {
         let kv = server.client().await.kv;
@@ -208,7 +224,7 @@ pub(super) async fn add_learner(servers: &mut Vec<Server>, program: &Program) ->
     new.give(["--initial-cluster-state=existing".to_owned()]);
     new.start_learner().await;
     servers.push(new);
-    added.member.expect("a member").id
+    added.into_inner().member.expect("a member").id
 }
 
 /// Stops all members of Cairn, and starts etcd on the directories that `migrate to-etcd` has made in `dirs`.

@@ -12,7 +12,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::cluster::{Layout, found, restore, start_all, swap, swap_unless, takeover_command};
 use super::{curl, refusal};
-use crate::moving::support::{add_learner, etcdctl, etcds, join, members, must, run, until};
+use crate::moving::support::{add_learner, change_members, etcdctl, etcds, join, members, must, run, until};
 
 #[tokio::test]
 async fn a_jwt_key_that_only_etcd_accepts_fails_the_rehearsal_and_seals_nothing() {
@@ -215,15 +215,22 @@ async fn learners_whose_urls_were_updated_make_no_quorum() {
             .arg("--strict-reconfig-check=false")
             .arg(format!("--snapshot-count={snapshot_count}"));
         let mut servers = found(&program, 1, Layout::Plain).await;
-        let mut cluster = servers[0].client().await.cluster;
         for at in 1..3 {
             let id = add_learner(&mut servers, &program).await;
             let update = pb::MemberUpdateRequest { id, peer_urls: vec![servers[at].peer_url()] };
-            cluster.member_update(update).await.expect("an update");
+            change_members(&servers[0], async |mut client| {
+                client.cluster.member_update(update.clone()).await
+            })
+            .await;
             if tries_promotion {
-                let promote = async || cluster.clone().member_promote(pb::MemberPromoteRequest { id }).await;
-                let is_final = |status: tonic::Status| status.message().ends_with("promote a learner member");
-                until("etcd refuses it", async || promote().await.is_err_and(is_final)).await;
+                change_members(&servers[0], async |mut client| {
+                    match client.cluster.member_promote(pb::MemberPromoteRequest { id }).await {
+                        Err(status) if status.message().ends_with("promote a learner member") => Ok(()),
+                        Err(status) => Err(status),
+                        Ok(_) => Err(tonic::Status::unknown("etcd has not refused the promotion")),
+                    }
+                })
+                .await;
             }
         }
         (0..10).for_each(|_| drop(etcdctl(&servers[0], "put k v")));
@@ -249,7 +256,9 @@ async fn a_second_learner_that_etcd_has_refused_is_no_member() {
         peer_urls: vec![format!("http://127.0.0.1:{}", free_port())],
         is_learner: true,
     };
-    servers[0].client().await.cluster.member_add(add).await.expect_err("too many learners");
+    let answer =
+        change_members(&servers[0], async |mut client| Ok(client.cluster.member_add(add.clone()).await));
+    answer.await.expect_err("too many learners");
     let before = members(&servers[0]).await;
     swap(&mut servers[0]).await.expect("a takeover");
     assert_eq!(members(&servers[0]).await, before);
