@@ -124,7 +124,8 @@ def the_next_rotation_names_a_client_that_a_forced_abort_has_passed_over() -> No
     assert "a machine that has left the cluster had the key" in first.at(f"{ABORT} --force")
     assert read_with("app.certs", first) == "kept"
     assert re.search(r"app +certificate \w+ is not renewed", first.at(ROTATE, 8))
-    first.at("user add app --with-certificate")
+    first.at("user add app --with-certificate --certificate-dir=unused.certs")
+    sh("cp -rT unused.certs app.certs")
     assert "Done." in first.at(ROTATE)
     assert "cannot be undone" in first.at(ABORT, 1)
     assert read_with("app.certs", first) == "kept"

@@ -58,6 +58,9 @@ def change_the_authority() -> None:
     print(said)
     assert "is connected from" in said and "rotation-unfinished" in second.findings()
     sh(f"{second.env} {next(line for line in said.splitlines() if line.startswith('  cairnctl'))}")
+    assert Path("app.certs/client.key").read_text() != Path("old.certs/client.key").read_text()
+    says(f"{ETCDCTL} {app.replace('app.certs', 'old.certs')} --endpoints={endpoints} put k v", "OK")
+    assert "replaced" in first.at("certificate list")
     print(members[2].at("certificate rotate"))
     # These connections are new, and the clients still have the first ca.pem in memory.
     with_old_trust = app.replace("app.certs/ca", "old.certs/ca")

@@ -6,7 +6,9 @@
 //! Never     runs by itself: requests and `daemon::keeper` call it.
 
 use super::ca_chain;
-use cairn_core::registry::{AuthorityRecord, KeyRecord, KeysChange, NextAuthority, RegistryChange};
+use cairn_core::registry::{
+    AuthorityRecord, KEY_REVOKED, KeyRecord, KeysChange, NextAuthority, RegistryChange,
+};
 use cairn_host::{
     run_blocking,
     security::{
@@ -108,13 +110,12 @@ impl MemberPki {
         }
     }
 
-    /// A restore may end before the rotation that has led to `later`. A renewal keeps its key, so any user may hold a
-    /// certificate of `later` that works. The list of certificates, and the next rotation, must count on that.
+    /// A restore may end before the rotation that has led to `later`. Before 0.5.0 a renewal kept its key, so any
+    /// user may hold a certificate of `later` that works.
+    /// The list of certificates, and the next rotation, must count on that.
     async fn assume_renewals(&self, recorded: &AuthorityRecord, later: &Authority) -> Result<(), RpcError> {
         let mut keys = self.member.registry().keys.clone();
-        keys.retain(|_, key| {
-            !key.is_of_machine() && !key.is_revoked() && !recorded.dropped.contains(&key.authority)
-        });
+        keys.retain(|_, key| key.is_of_client() && !recorded.dropped.contains(&key.authority));
         for key in keys.values_mut() {
             key.authority.clone_from(&later.id);
         }
@@ -138,10 +139,14 @@ impl MemberPki {
     }
 
     /// Returns a certificate in PEM that allows only client authentication, so that the peer port refuses it.
+    ///
+    /// A CA is rotated because a disk was stolen, and that disk may have the client's key too. So `fresh_key` takes the
+    /// place of a key that an earlier CA has signed. The old certificate works for as long as its CA does.
     pub(crate) async fn sign_for_user(
         &self,
         user: &str,
         key: &SubjectPublicKeyInfo,
+        fresh_key: Option<&SubjectPublicKeyInfo>,
         ttl: Duration,
     ) -> Result<String, PkiError> {
         let authority = self.authority_record().await?;
@@ -155,8 +160,22 @@ impl MemberPki {
             not_after_s,
             ..Default::default()
         };
-        self.record_keys([(key_id(&key.subject_public_key_info()), record)]).await?;
-        Ok(signer.sign(&params, key)?)
+        let id = key_id(&key.subject_public_key_info());
+        let old = self.member.registry().keys.get(&id).cloned();
+        if old.as_ref().is_some_and(|old| old.successor().is_some()) {
+            // A copy of the directory was renewed first. `cairnctl` then makes a key of its own for this one.
+            return Err(KEY_REVOKED.into());
+        }
+        let is_aborting = authority.next.as_ref().is_some_and(|next| next.is_aborting);
+        let outdated = old.filter(|old| old.authority != signer.id && !is_aborting);
+        let Some((old, fresh_key)) = outdated.zip(fresh_key) else {
+            self.record_keys([(id, record)]).await?;
+            return Ok(signer.sign(&params, key)?);
+        };
+        let fresh_id = key_id(&fresh_key.subject_public_key_info());
+        let replaced = KeyRecord { name: user.to_owned(), ..old }.replaced_by(&fresh_id);
+        self.record_keys([(id, replaced), (fresh_id, record)]).await?;
+        Ok(signer.sign(&params, fresh_key)?)
     }
 
     /// Creates the CA that succeeds `present`. Only this member has its key, until the others ask for it.

@@ -13,6 +13,8 @@ use cairn_proto::errors;
 use prost::{Enumeration, Message};
 
 pub(super) const KEYS_MAX: usize = 10_000;
+/// Separates the two parts of [`KeyRecord::authority`]. Members of 0.4.0 would drop a field of its own.
+const SUCCESSOR_MARK: &str = " replaced by ";
 
 /// Why a key has no permissions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Enumeration)]
@@ -31,7 +33,7 @@ pub struct KeyRecord {
     /// The common name of its certificates.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// The id of the CA that has signed it last.
+    /// The id of the CA that has signed it last. That of a replaced key also names its successor.
     #[prost(string, tag = "2")]
     pub authority: String,
     /// The latest expiry of its certificates, in Unix time. 0 for a key of a machine, which renews itself.
@@ -59,6 +61,25 @@ impl KeyRecord {
         !self.machine.is_empty()
     }
 
+    /// Returns whether a client has this key, and it is neither revoked nor replaced.
+    pub fn is_of_client(&self) -> bool {
+        !self.is_of_machine() && !self.is_revoked() && self.successor().is_none()
+    }
+
+    /// Returns the id of the CA that has signed it last.
+    pub fn signer(&self) -> &str {
+        self.authority.split_once(SUCCESSOR_MARK).map_or(&self.authority, |(signer, _)| signer)
+    }
+
+    /// Returns the id of the key that its holder has got with a new CA.
+    pub fn successor(&self) -> Option<&str> {
+        self.authority.split_once(SUCCESSOR_MARK).map(|(_, successor)| successor)
+    }
+
+    pub fn replaced_by(self, id: &str) -> KeyRecord {
+        KeyRecord { authority: format!("{}{SUCCESSOR_MARK}{id}", self.signer()), ..self }
+    }
+
     /// Returns whether a restore has only suspended this key of a user, because it was issued after the restored point.
     pub(super) fn is_suspended(&self) -> bool {
         !self.is_of_machine() && self.revocation() == Revocation::Refounded
@@ -71,6 +92,17 @@ impl KeyRecord {
 }
 
 impl Registry {
+    /// Returns `id`, and the keys that it has replaced. Their certificates are those of the same client.
+    pub fn with_predecessors<'r>(&'r self, id: &'r str) -> Vec<&'r str> {
+        let mut ids = vec![id];
+        while let Some((earlier, _)) = self.keys.iter().find(|(earlier, key)| {
+            key.successor().is_some_and(|later| ids.contains(&later)) && !ids.contains(&earlier.as_str())
+        }) {
+            ids.push(earlier);
+        }
+        ids
+    }
+
     pub(crate) fn record_keys(&mut self, change: KeysChange, member_ids: &[u64]) -> Result<(), RpcError> {
         for (id, record) in &change.keys {
             if record.member_id != 0 && !member_ids.contains(&record.member_id) {
@@ -110,7 +142,7 @@ impl Registry {
             self.keys.retain(|_, record| {
                 let has_ended = !record.is_of_machine() && record.not_after_s < now_s;
                 let is_shut_out = record.is_revoked() && !authority.admits_unrecorded;
-                !has_ended && !is_shut_out && !authority.dropped.contains(&record.authority)
+                !has_ended && !is_shut_out && !authority.dropped.iter().any(|id| id == record.signer())
             });
         }
         if self.keys.len() > KEYS_MAX { Err(TOO_MANY_KEYS) } else { Ok(()) }

@@ -67,7 +67,7 @@ pub struct Registry {
     pub is_quota_automatic: bool,
     #[prost(message, optional, tag = "3")]
     pub authority: Option<AuthorityRecord>,
-    /// By the id of the public key. A renewal keeps the key, and so the record.
+    /// By the id of the public key. A renewal by the same CA keeps the key, and so the record.
     #[prost(btree_map = "string, message", tag = "4")]
     pub keys: BTreeMap<String, KeyRecord>,
     /// Set once a live migration has begun beside the cluster's own users.

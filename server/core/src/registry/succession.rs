@@ -8,6 +8,7 @@
 
 use super::{AuthorityRecord, KeyRecord, Registry, Revocation};
 use cairn_mvcc::{Batch, OpError, SmallTree};
+use std::collections::BTreeSet;
 
 /// This file beside a store says that its cluster was replaced. It has the peer URL of the member that has signed that.
 pub const REPLACED_FILE: &str = "replaced";
@@ -70,18 +71,32 @@ fn newest_of<'r>(
 }
 
 impl Registry {
+    /// Returns the keys that have replaced those of an `earlier` state, also through several rotations.
+    pub fn successors_of(&self, earlier: &Registry) -> BTreeSet<String> {
+        let successor = |id: &str| self.keys.get(id)?.successor();
+        let mut found = BTreeSet::new();
+        let mut pending = Vec::from_iter(earlier.keys.keys().filter_map(|id| successor(id)));
+        while let Some(id) = pending.pop() {
+            if found.insert(id.to_owned()) {
+                pending.extend(successor(id));
+            }
+        }
+        found
+    }
+
     fn follow(&mut self, newest: &Registry) {
         let admits_unrecorded = self.authority.as_ref().is_none_or(|authority| authority.admits_unrecorded);
+        let successors = newest.successors_of(self);
         for (id, key) in newest.keys.iter().filter(|(_, key)| !key.is_of_machine()) {
             if let Some(known) = self.keys.get_mut(id) {
-                // A renewal keeps the key.
+                // It may have been renewed or replaced since.
                 known.authority.clone_from(&key.authority);
                 known.not_after_s = known.not_after_s.max(key.not_after_s);
                 continue;
             }
             let mut later = key.clone();
             // A deleted user comes back with its roles, and a later key may be that of another user with its name.
-            if !later.is_revoked() && !admits_unrecorded {
+            if !later.is_revoked() && !admits_unrecorded && !successors.contains(id) {
                 later.set_revocation(Revocation::Refounded);
             }
             self.keys.insert(id.clone(), later);
@@ -141,6 +156,20 @@ mod tests {
             assert_eq!(inherit_trust(&earlier, &[&later], &held).authority, later.authority);
             assert_eq!(inherit_trust(&later, &[&earlier], &held).authority, later.authority);
         }
+    }
+
+    #[test]
+    fn a_key_that_has_replaced_a_known_one_works_and_takes_that_along_when_it_is_revoked() {
+        let restored = registry(1, ca("a"), &[("first", Revocation::None)]);
+        let mut newest = registry(3, ca("a"), &[("third", Revocation::None), ("other", Revocation::None)]);
+        newest.keys.insert("first".into(), KeyRecord::default().replaced_by("second"));
+        newest.keys.insert("second".into(), KeyRecord::default().replaced_by("third"));
+        let merged = inherit_trust(&restored, &[&newest], &["a".to_owned()]);
+        let revoked =
+            Vec::from_iter(merged.keys.iter().filter(|(_, key)| key.is_revoked()).map(|(id, _)| id));
+        assert_eq!(revoked, ["other"]);
+        assert_eq!(merged.with_predecessors("third"), ["third", "second", "first"]);
+        assert_eq!(merged.with_predecessors("first"), ["first"]);
     }
 
     #[test]

@@ -122,7 +122,8 @@ fn certified_key(shared: &SharedState, id: &str, record: &KeyRecord) -> Certifie
         } else {
             printable(&record.machine)
         },
-        authority_id: printable(&record.authority),
+        authority_id: printable(record.signer()),
+        successor_id: printable(record.successor().unwrap_or_default()),
         not_after_s: record.not_after_s,
         revocation: revocation.to_owned(),
     }
@@ -132,8 +133,7 @@ fn ending_certificates(shared: &SharedState, registry: &Registry) -> Vec<Certifi
     let dropped = registry.authority.as_ref().map_or(&[][..], |authority| &authority.dropped);
     let mut last = BTreeMap::<&str, (&String, &KeyRecord)>::new();
     for (id, record) in &registry.keys {
-        let is_usable =
-            !record.is_of_machine() && !record.is_revoked() && !dropped.contains(&record.authority);
+        let is_usable = record.is_of_client() && !dropped.contains(&record.authority);
         if is_usable
             && last.get(&*record.name).is_none_or(|(_, known)| known.not_after_s < record.not_after_s)
         {

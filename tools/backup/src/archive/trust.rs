@@ -107,9 +107,14 @@ fn with_trust_of(mut registry: Registry, mut newest: Registry) -> Registry {
         return registry;
     }
     // A user that was deleted since the point comes back with its roles, and nothing tells whether a later key is that
-    // of another user with its name. A renewal keeps its key, so it is not affected.
+    // of another user with its name. A renewal keeps its key or names its successor, so it is not affected.
+    let successors = newest.successors_of(&registry);
     for (id, key) in &mut newest.keys {
-        if !key.is_of_machine() && !key.is_revoked() && !registry.keys.contains_key(id) {
+        if !key.is_of_machine()
+            && !key.is_revoked()
+            && !registry.keys.contains_key(id)
+            && !successors.contains(id)
+        {
             key.set_revocation(Revocation::Refounded);
         }
     }
@@ -146,6 +151,14 @@ mod tests {
         let keys = [("a", "ann", Revocation::Operator), ("b", "ann", Revocation::None)];
         let newest = registry(5, "new", "2GB", &keys);
         assert_eq!(with_trust_of(point, newest), registry(1, "new", "1GB", &keys));
+    }
+
+    #[test]
+    fn a_client_keeps_the_key_that_it_has_got_in_a_later_rotation() {
+        let point = registry(1, "old", "", &[("a", "ann", Revocation::None)]);
+        let mut newest = registry(5, "new", "", &[("b", "ann", Revocation::None)]);
+        newest.keys.insert("a".into(), point.keys["a"].clone().replaced_by("b"));
+        assert!(!with_trust_of(point, newest).keys["b"].is_revoked());
     }
 
     #[test]

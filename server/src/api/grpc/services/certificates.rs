@@ -42,6 +42,10 @@ fn pki_of(call: &GrpcCall) -> Result<MemberPki, Status> {
     Ok(MemberPki { dir: gate.pki.clone(), member: call.member.clone() })
 }
 
+fn parse_key(der: &[u8]) -> Result<SubjectPublicKeyInfo, Status> {
+    SubjectPublicKeyInfo::from_der(der).map_err(|_| Status::invalid_argument("the public key cannot be read"))
+}
+
 async fn take_step(pki: &MemberPki, request: RotateRequest) -> Result<(), PkiError> {
     let present = pki.authority_record().await?;
     let is_under_way = present.next.as_ref().is_some_and(|next| !next.holders.is_empty());
@@ -64,10 +68,10 @@ service!(
     impl certificates_server::Certificates for CertificatesService {
         async fn sign(&self, request: Request<SignRequest>) -> ServiceResult<SignResponse> {
             let call = authorize(&request)?;
-            let SignRequest { user, public_key, ttl_s, .. } = request.into_inner();
+            let SignRequest { user, public_key, ttl_s, fresh_public_key } = request.into_inner();
             let pki = pki_of(&call)?;
-            let key = SubjectPublicKeyInfo::from_der(&public_key)
-                .map_err(|_| Status::invalid_argument("the public key cannot be read"))?;
+            let key = parse_key(&public_key)?;
+            let fresh_key = (!fresh_public_key.is_empty()).then(|| parse_key(&fresh_public_key)).transpose()?;
             if !(1..=USER_BYTES_MAX).contains(&user.len()) || ttl_s == 0 {
                 return Err(Status::invalid_argument(format!(
                     "a certificate needs a time, and a name of 1 to {USER_BYTES_MAX} bytes"
@@ -82,7 +86,7 @@ service!(
                 by = call.member.caller_name().as_deref(),
                 "signing a certificate for a user"
             );
-            let certificate = pki.sign_for_user(&user, &key, Duration::from_secs(ttl_s)).await?;
+            let certificate = pki.sign_for_user(&user, &key, fresh_key.as_ref(), Duration::from_secs(ttl_s)).await?;
             let authority = pki.with_files(|dir| dir.read(CERTIFICATES_FILE)).await.map_err(PkiError::from)?;
             Ok(Response::new(SignResponse { certificate, authority: authority.to_string(),  }))
         }
@@ -100,13 +104,19 @@ service!(
             let call = authorize(&request)?;
             let id = request.into_inner().id;
             pki_of(&call)?.authority_record().await?;
-            if !call.member.registry().keys.contains_key(&id) {
+            let registry = call.member.registry();
+            if !registry.keys.contains_key(&id) {
                 return Err(RpcStatus::from(registry::NO_SUCH_KEY).into());
             }
-            call.member.change_registry(RegistryChange::RevokeKey(id.clone())).await.map_err(RpcStatus::from)?;
+            // The named key comes last, so the list shows if this was interrupted.
+            let ids = registry.with_predecessors(&id);
+            for key in ids.iter().rev() {
+                let change = RegistryChange::RevokeKey(key.to_string());
+                call.member.change_registry(change).await.map_err(RpcStatus::from)?;
+            }
             info!(key = id, by = call.member.caller_name().as_deref(), "revoked a key");
             let mut list = call.member.certificate_list();
-            list.keys.retain(|key| key.id == id);
+            list.keys.retain(|key| ids.contains(&key.id.as_str()));
             Ok(Response::new(list))
         }
 

@@ -2,7 +2,7 @@
 //! `certificate`: the certificates that the CA of `cairn init` has signed.
 //!
 //! Owns      the flags of these commands, the list, and the revocation.
-//! Holds     a revocation names exactly one key.
+//! Holds     a revocation names exactly one key. The member also revokes those that it has replaced.
 //! Never     sees a private key.
 
 mod abort;
@@ -90,6 +90,7 @@ fn row(key: &CertifiedKey, list: &CertificateList) -> Vec<String> {
         id if *id == authority.next_id => "valid",
         id if authority.aborted_ids.contains(id) => "aborted authority",
         id if *id != authority.id => "authority dropped",
+        _ if !key.successor_id.is_empty() => "replaced",
         _ if authority.next_id.is_empty() || authority.is_aborting => "valid",
         _ => "old authority",
     };
@@ -146,5 +147,6 @@ async fn revoke(call: Invocation) -> Outcome {
     if is_json {
         return print_json(&revoked);
     }
-    print::line(format!("Certificate {} of {} revoked", short_id(key), holder(key)))
+    let line = |key| print::line(format!("Certificate {} of {} revoked", short_id(key), holder(key)));
+    revoked.keys.iter().try_for_each(line)
 }

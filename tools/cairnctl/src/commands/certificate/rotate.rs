@@ -117,7 +117,7 @@ impl Rotation {
         let mut text = format!("Done. The old authority {dropped_id} opens nothing any more.");
         if !users.is_empty() {
             text += "\n\nClients still trust it, because their ca.pem has it. To end that, run this\n\
-                     once more, copy the new ca.pem to each client, and restart the client:";
+                     once more, copy the new files to each client, and restart the client:";
             for user in &users {
                 text += &format!("\n  cairnctl user add {} --with-certificate", shell_word(user));
             }
@@ -285,7 +285,7 @@ fn may_hold(member: &MemberFacts, authority_id: &str) -> bool {
 }
 
 fn is_of_user(key: &CertifiedKey) -> bool {
-    key.machine.is_empty() && key.revocation.is_empty() && !has_ended(key)
+    key.machine.is_empty() && key.revocation.is_empty() && !has_ended(key) && key.successor_id.is_empty()
 }
 
 /// Returns the clients whose open connections have a certificate from the CA `leaving_id`.

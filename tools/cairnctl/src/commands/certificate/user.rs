@@ -3,7 +3,7 @@
 //!
 //! Holds     1. the private key is made here, and only its public half is sent;
 //!           2. a second run keeps the key and renews the certificate, so it also continues an interrupted one.
-//!              Only a revoked key gives way to a new one.
+//!              Only a key that is revoked, or that another CA has signed, gives way to a new one.
 //! Never     grants a role, or changes a user that exists.
 
 use super::Invocation;
@@ -15,13 +15,13 @@ use crate::{
     print::{self, OutputFormat},
 };
 use cairn_core::registry::{KEY_REVOKED, authority_id};
-use cairn_engine::io::{FileAccess, ReplaceOptions, replace_file};
+use cairn_engine::io::{FileAccess, ReplaceOptions, parent_of, replace_file};
 use cairn_insight::{SignRequest, SignResponse};
 use cairn_proto::{errors, etcdserverpb as pb};
 use cairn_tls::explain_unusable_private_key;
 use rcgen::{KeyPair, PublicKeyData as _};
 use std::{
-    fs::{self, DirBuilder},
+    fs::{self, DirBuilder, File},
     io,
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
@@ -71,27 +71,59 @@ pub(crate) async fn add_user(call: &Invocation, client: &Client, user: pb::AuthU
         let file = authority_file.display();
         return Err(Failure::error(format!("{file} is of another cluster: name another --certificate-dir")));
     }
-    let (key, signed) = match sign(call, client, &name, &key).await {
-        Err(failure) if failure.is(KEY_REVOKED) => {
-            let key = KeyPair::generate().map_err(|error| Failure::error(error.to_string()))?;
-            let signed = sign(call, client, &name, &key).await?;
-            (key, signed)
-        }
-        signed => (key, signed?),
+    let old_issuer = issuer_of(&certificate_file)?;
+    let fresh_key = KeyPair::generate().map_err(|error| Failure::error(error.to_string()))?;
+    let signed = match sign(call, client, &name, &key, &fresh_key).await {
+        Err(failure) if failure.is(KEY_REVOKED) => sign(call, client, &name, &fresh_key, &fresh_key).await?,
+        signed => signed?,
     };
+    let keeps_key = certifies(&signed.certificate, &key);
+    let key = if keeps_key { key } else { fresh_key };
     let is_new = match client.with_long_timeout().soon(client.auth().user_add(user)).await {
         Err(error) if error.text == errors::USER_ALREADY_EXIST.text && !has_password => false,
         added => added.map(|_| true)?,
     };
-    for (file, text) in [
-        (&key_file, key.serialize_pem()),
+    write_together(&[
         (&authority_file, signed.authority),
+        (&key_file, key.serialize_pem()),
         (&certificate_file, signed.certificate),
-    ] {
-        write_private(file, text.as_bytes())?;
+    ])?;
+    if !keeps_key {
+        eprintln!("The private key is new too. Copy client.key to the client together with client.pem.");
+    } else if old_issuer.is_some() && old_issuer != issuer_of(&certificate_file)? {
+        eprintln!(
+            "Another CA has signed the same private key. If that key may be stolen, revoke its certificate."
+        );
     }
     let endpoints = endpoints_for_clients(client).await;
     print_result(call, &endpoints, &name, is_new, [authority_file, certificate_file, key_file])
+}
+
+fn issuer_of(file: &Path) -> Outcome<Option<Vec<u8>>> {
+    let pem = read(file)?.unwrap_or_default();
+    let first = Pem::iter_from_buffer(pem.as_bytes()).map_while(Result::ok).next();
+    Ok(first.and_then(|block| Some(block.parse_x509().ok()?.issuer().as_raw().to_vec())))
+}
+
+fn certifies(pem: &str, key: &KeyPair) -> bool {
+    let has_key = |block: Pem| {
+        block.parse_x509().is_ok_and(|own| own.public_key().raw == key.subject_public_key_info())
+    };
+    Pem::iter_from_buffer(pem.as_bytes()).map_while(Result::ok).any(has_key)
+}
+
+/// Writes all files before it renames one, because a running client needs a key and a certificate that match.
+fn write_together(files: &[(&PathBuf, String)]) -> Outcome {
+    let staged = |file: &Path| file.with_added_extension("new");
+    for (file, text) in files {
+        // The link hands the file's owner on to its replacement. A first run has no file yet.
+        fs::hard_link(file, staged(file)).ok();
+        write_private(&staged(file), text.as_bytes())?;
+    }
+    for (file, _) in files {
+        fs::rename(staged(file), file).map_err(|error| Failure::from(error).at(file.display()))?;
+    }
+    Ok(File::open(parent_of(files[0].0))?.sync_all()?)
 }
 
 /// Replaces a file durably and in one step. If root writes it, it keeps its owner, or gets that of its directory.
@@ -120,10 +152,20 @@ async fn is_of_other_cluster(call: &Invocation, client: &Client, pem: &str) -> O
     Ok(!authority_ids(pem).iter().any(|id| own.contains(id)))
 }
 
-async fn sign(call: &Invocation, client: &Client, user: &str, key: &KeyPair) -> Outcome<SignResponse> {
-    let public_key = key.subject_public_key_info().into();
-    let ttl_s = call.values.duration(TTL.name).as_secs();
-    client.soon(client.certificates().sign(SignRequest { user: user.to_owned(), public_key, ttl_s })).await
+async fn sign(
+    call: &Invocation,
+    client: &Client,
+    user: &str,
+    key: &KeyPair,
+    fresh_key: &KeyPair,
+) -> Outcome<SignResponse> {
+    let request = SignRequest {
+        user: user.to_owned(),
+        public_key: key.subject_public_key_info().into(),
+        ttl_s: call.values.duration(TTL.name).as_secs(),
+        fresh_public_key: fresh_key.subject_public_key_info().into(),
+    };
+    client.soon(client.certificates().sign(request)).await
 }
 
 /// Returns the client URLs of all voters. Endpoints that are not those of members, such as a load balancer, stay.
