@@ -92,19 +92,3 @@ with section("recovery.md#restore-a-cluster-from-a-backup-or-snapshot") as steps
 with section("recovery.md#clone-a-cluster-for-staging") as steps:
     roots[2].run(steps.take("cairn init"), {**BUCKET, "--copy": f"--copy --line {line}"})
     roots[2].says("cairnctl get /app/host", "db1")
-
-with section("recovery.md#restore-a-backup-with-etcds-flags") as steps:
-    restore = steps.take("CLUSTER=")
-    token = {"UNIX_TIME": str(int(time.time()))}
-    for number, root in enumerate(roots, 1):
-        root.run("systemctl disable --now cairn; rm -rf .config")
-        # The restores above have given the target a later timeline.
-        source = f"--identity-file key.txt --line {line} --accept-loss revocations"
-        own = {"--name m1": f"{source} --name m{number}", "m1.etcd": f"m{number}.etcd"}
-        own["urls http://10.0.0.1"] = f"urls http://{root.host.address}"
-        root.run(restore, {**BUCKET, **last, **own, **token})
-    for root in roots:
-        root.start(f"cairn {flags_of(root, roots)}")
-    # The restored cluster has authentication enabled.
-    m3.until("cairnctl --user root:secret status", HEALTHY_BUT_OPEN)
-    m3.says("etcdctl --user root:secret get /app/host", "db1")

@@ -2,6 +2,7 @@
 """The manual's procedures for a cluster that is configured with etcd's flags."""
 
 import re
+import time
 
 from clusters import HEALTHY_BUT_OPEN, bare_machines, flags_of, start_members, stop_members
 from reader import Shell
@@ -32,18 +33,22 @@ with section("cluster.md#replace-a-member") as steps:
     m1.until(steps.take("cairnctl ctx set"), HEALTHY_BUT_OPEN, {"NAME": "main", "ENDPOINTS": endpoints})
     jobs.pop().ends(None)
 
-with section("recovery.md#recover-from-quorum-loss-with-etcds-flags") as steps:
+with section("recovery.md#restore-a-cluster-with-etcds-flags") as steps:
     stop_members([*jobs, newcomer])
-    m1.run("rm -r .config")
-    assert "may be lost" in m1.run(steps.take("cairnctl recover"), status=None)
-    m1.run(steps.take("CLUSTER="))
+    m1.run("rm -r .config; cp -a m1.etcd survivor")
     # The page's new members m2 and m3 are on the fourth and the fifth machine.
+    chosen = {"SOURCE": "survivor --accept-loss missing-voters", "UNIX_TIME": str(int(time.time()))}
+    restore = steps.take("cairnctl restore")
+    m1.run(restore, chosen)
     survivors = {"m1": m1, "m2": m4, "m3": m5}
     for name, shell in survivors.items():
         if shell is not m1:
-            m1.copy_to(shell, f"new-{name}.etcd")
+            m1.copy_to(shell, "survivor")
+            shell.run("rm -rf m?.etcd")
+            own = {"--in-place --name m1 --data-dir m1.etcd": f"--name {name} --data-dir {name}.etcd"}
+            shell.run(restore, {**chosen, **own})
     jobs = [
-        shell.start(f"cairn {flags_of(shell, [shell])} --name={name} --data-dir=new-{name}.etcd")
+        shell.start(f"cairn {flags_of(shell, [shell])} --name={name} --data-dir={name}.etcd")
         for name, shell in survivors.items()
     ]
     m5.until("cairnctl status", HEALTHY_BUT_OPEN)

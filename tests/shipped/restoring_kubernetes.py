@@ -56,31 +56,27 @@ class FlagsCluster:
         self.certs: str | None = None
         self.ctl = f"cairnctl --endpoints={self.endpoints}"
         self.members: list[subprocess.Popen[bytes]] = []
-        self.start_on("founded")
+        self.start_members()
 
-    def identity(self, name: str, generation: str) -> str:
+    def identity(self, name: str) -> str:
         peers = ",".join(f"{other}=http://{address}:2380" for other, address in self.addresses.items())
-        own = f"--initial-advertise-peer-urls=http://{self.addresses[name]}:2380"
-        return f"--name={name} --data-dir={generation}-{name} --initial-cluster={peers} {own}"
+        return f"--name={name} --data-dir={name}.etcd --initial-cluster={peers}"
 
-    def start_on(self, generation: str) -> None:
+    def start_members(self) -> None:
         self.members.clear()
         for name, address in self.addresses.items():
-            urls = f"--listen-peer-urls=http://{address}:2380 --listen-client-urls=http://{address}:2379"
-            urls += f" --advertise-client-urls=http://{address}:2379"
-            self.members.append(start(f"cairn {self.identity(name, generation)} {urls}", name))
+            urls = f"--listen-peer-urls=http://{address}:2380 --initial-advertise-peer-urls=http://{address}:2380"
+            urls += f" --listen-client-urls=http://{address}:2379 --advertise-client-urls=http://{address}:2379"
+            self.members.append(start(f"cairn {self.identity(name)} {urls}", name))
         until("the members", lambda: sh(f"{self.ctl} endpoint health", None).count("is healthy") == len(self.members))
-
-    def make_members(self, command: str, generation: str) -> None:
-        token = f"--initial-cluster-token={generation}-{int(time.time())}"
-        for name in self.addresses:
-            sh(f"{command} {self.identity(name, generation)} {token}")
-        self.start_on(generation)
 
     def restore(self, backup: str, revision: int) -> None:
         for member in self.members:
             stop(member)
-        self.make_members(f"cairnctl restore {backup} --to {revision}", "restored")
+        restore = f"cairnctl restore {backup} --to {revision} --initial-cluster-token=restored-{int(time.time())}"
+        for name in self.addresses:
+            sh(f"{restore} --in-place {self.identity(name)}")
+        self.start_members()
 
     def lose_quorum(self) -> None:
         survivor, *lost = self.members
@@ -88,8 +84,13 @@ class FlagsCluster:
             member.kill()
             member.wait()
         stop(survivor)
-        says("cairnctl recover restored-f1", "Loss `missing-voters`")
-        self.make_members(f"cairnctl recover restored-f1 {REFUSAL}", "recovered")
+        sh("rm -r f2.etcd f3.etcd; cp -a f1.etcd survivor")
+        recover = f"cairnctl restore survivor --initial-cluster-token=recovered-{int(time.time())}"
+        says(f"{recover} --in-place {self.identity('f1')}", REFUSAL, 1)
+        sh(f"{recover} --in-place {self.identity('f1')} {REFUSAL}")
+        for name in "f2", "f3":
+            sh(f"{recover} {self.identity(name)} {REFUSAL}")
+        self.start_members()
 
 
 def namespaces(query: str = "") -> set[str]:

@@ -44,6 +44,7 @@ pub mod replay;
 pub mod replica;
 pub mod scanned;
 pub mod state;
+pub mod stored;
 pub mod timeline;
 pub mod urls;
 pub mod validate;

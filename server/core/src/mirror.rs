@@ -6,7 +6,7 @@
 //!           arrives twice changes no key twice.
 //! Never     applies a step: `state::mirroring` does.
 
-use crate::RpcError;
+use crate::{RpcError, auth::Auth};
 use bytes::Bytes;
 use cairn_mvcc::{KvRef, Revision};
 use cairn_proto::{authpb, mvccpb::KeyValue};
@@ -222,6 +222,17 @@ pub struct UsersStep {
     pub users: Vec<authpb::User>,
     #[prost(message, repeated, tag = "4")]
     pub roles: Vec<authpb::Role>,
+}
+
+impl From<&Auth> for UsersStep {
+    fn from(auth: &Auth) -> UsersStep {
+        UsersStep {
+            enabled: auth.enabled(),
+            revision: auth.revision(),
+            users: auth.users().cloned().collect(),
+            roles: auth.roles().cloned().collect(),
+        }
+    }
 }
 
 /// A part of an encoded [`StepRequest`] that is too large for one entry of the Raft log. One revision may delete

@@ -9,6 +9,7 @@ use crate::{
     config::DaemonOptions,
     takeover::{self, data_dirs},
 };
+use cairn_core::stored::{OLD_STORE_PREFIX, free_old_store_path};
 use cairn_core::{
     PeerRecord,
     data_dir_owner::UNFINISHED_DIR,
@@ -18,7 +19,7 @@ use cairn_engine::{
     embedded::EmbeddedKind,
     io::{ReplaceOptions, StdVfs, TempName, replace_file},
 };
-use cairn_host::process::{OLD_STORE_PREFIX, RecoveryDir, free_old_store_path};
+use cairn_host::process::RecoveryDir;
 use cairn_member::{Member, MemberOptions, StartError, offline};
 use std::{
     fs::{self, DirBuilder, File},
@@ -26,6 +27,7 @@ use std::{
     os::unix::fs::{DirBuilderExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
     time::Duration,
+    time::SystemTime,
 };
 use tokio::{task::spawn_blocking, time::sleep};
 use tracing::warn;
@@ -112,7 +114,7 @@ pub(super) fn has_old_store(data_dir: &Path) -> bool {
 pub(super) fn keep_old_store(options: &MemberOptions) -> Result<PathBuf, SetAsideError> {
     let member = options.data_dir.join("member");
     let wal = options.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
-    let kept = free_old_store_path(&options.data_dir)?;
+    let kept = free_old_store_path(&options.data_dir, SystemTime::now())?;
     DirBuilder::new().recursive(true).mode(0o700).create(kept.join("wal"))?;
 
     let mut files = vec![(store_file(&member), &kept), (quarantine_file(&member), &kept)];

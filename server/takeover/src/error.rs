@@ -44,7 +44,7 @@ pub enum TakeoverError {
     RolledBack,
     #[error(
         "the cluster was taken over at index {origin} of etcd's log, and this member knows that {committed} was \
-         committed, so etcd has gone on beside Cairn: save its keys with `cairnctl migrate from-data-dir`"
+         committed, so etcd has gone on beside Cairn: save its keys with `cairnctl restore`"
     )]
     Split { origin: u64, committed: u64 },
     #[error(

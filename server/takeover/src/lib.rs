@@ -33,7 +33,7 @@ pub use proof::{DatabasePosition, HashScope, ScopedHash};
 pub use restored::convert_if_restored;
 pub use seal::TakeoverRecord;
 pub use seal::{Attempt, Seal};
-pub use snap_volume::{is_beside_volume, outer_wal_dir, resolve_data_dir, resolve_dirs};
+pub use snap_volume::{is_beside_volume, is_of_etcd, outer_wal_dir, resolve_data_dir, resolve_dirs};
 pub use store::is_witness_store;
 pub use store::{FinishedStore, HistoryCopy, check_space};
 pub use undo::{UndoState, UndoStep, UndoVote, next_undo_step};

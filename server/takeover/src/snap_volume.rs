@@ -34,6 +34,12 @@ pub fn resolve_data_dir(named: &Path) -> Result<PathBuf> {
     }
 }
 
+/// Returns whether a data directory is still etcd's. A takeover may leave etcd's database where it was.
+pub fn is_of_etcd(dir: &Path) -> bool {
+    let is_of_cairn = resolve_data_dir(dir).is_ok_and(|dir| dir.join("member").join(MARK).exists());
+    dir.join(SNAP_DIR).join("db").exists() && !is_of_cairn
+}
+
 /// Points a member's `--data-dir` and `--wal-dir` at the volume and at etcd's WAL directory, if there is such a volume.
 ///
 /// # Errors

@@ -15,6 +15,8 @@ use super::{Cairnctl, words};
 use crate::compression::compressed_member;
 
 const INIT: &str = "cairn init --dir=machine --name=m --address=127.0.0.1 --from SOURCE";
+const IN_PLACE: &str =
+    "cairnctl restore SOURCE --in-place --data-dir=new --name=m --initial-cluster=m=http://127.0.0.1:1";
 /// Each makes `new`, except `init`.
 const COMMANDS: [&str; 7] = [
     "cairnctl restore SOURCE --data-dir=new",
@@ -22,7 +24,7 @@ const COMMANDS: [&str; 7] = [
     "cairnctl snapshot restore SOURCE --data-dir=new",
     "engine restore SOURCE new",
     "cairnctl recover SOURCE --data-dir=new",
-    "cairnctl migrate from-data-dir SOURCE --data-dir=new",
+    IN_PLACE,
     INIT,
 ];
 
@@ -46,7 +48,7 @@ fn attempt(tool: &Cairnctl, line: &str) -> (bool, String) {
     (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
-fn check(tool: &Cairnctl, rows: &[Row]) {
+async fn check(tool: &Cairnctl, rows: &[Row]) {
     // `init` looks for `cairnctl` beside its own binary.
     fs::create_dir(tool.path("bin")).expect("it is ours");
     for (name, file) in
@@ -61,12 +63,20 @@ fn check(tool: &Cairnctl, rows: &[Row]) {
                 .success()
         );
     }
+    let mut blank = Server::start(Program::cairn()).await;
+    blank.stop().await;
+    assert!(attempt(tool, &format!("engine backup {} blank.backup", blank.data_dir().display())).0);
     let new = tool.path("new");
     for Row { source, loss, takers } in rows {
         for (command, taker) in COMMANDS.into_iter().zip(takers.chars()) {
             let line = command.replace("SOURCE", source);
+            if command == IN_PLACE {
+                assert!(attempt(tool, "engine restore blank.backup new --name=m").0);
+            }
+            let entries = || fs::read_dir(&new).ok().map(Iterator::count);
+            let before = entries();
             let (succeeds, said) = attempt(tool, &format!("{line} --accept-loss=running-source"));
-            let has_made = new.exists() || tool.path("machine/data/member").exists();
+            let has_made = entries() != before || new.is_file() || tool.path("machine/data/member").exists();
             assert!(!succeeds && !has_made, "{line}: {said}");
             let names_loss = said.contains(&format!(" --accept-loss {loss}\n"));
             assert_eq!(names_loss, taker == 'x', "{line}: {said}");
@@ -74,6 +84,8 @@ fn check(tool: &Cairnctl, rows: &[Row]) {
                 let (succeeds, said) = attempt(tool, &format!("{line} --accept-loss={loss}"));
                 assert!(succeeds, "{line}: {said}");
                 fs::remove_dir_all(&new).or_else(|_| fs::remove_file(&new)).expect("it was made");
+            } else if command == IN_PLACE {
+                fs::remove_dir_all(&new).expect("it is ours");
             }
         }
     }
@@ -112,18 +124,19 @@ async fn no_command_restores_a_backup_with_a_loss_that_was_not_accepted() {
     check(
         &tool,
         &[
-            row("held", "other-snapshot", "x-xx--x"),
-            row("mixed", "other-snapshot", "x-xx--x"),
-            row("rivalled", "other-snapshot", "xxxx--x"),
-            row(format!("users --to={point}"), "newer-users", "xx----x"),
-            row(format!("rivalled --to={last}"), "revocations", "xx----x"),
+            row("held", "other-snapshot", "x-xx-xx"),
+            row("mixed", "other-snapshot", "x-xx-xx"),
+            row("rivalled", "other-snapshot", "xxxx-xx"),
+            row(format!("users --to={point}"), "newer-users", "xx---xx"),
+            row(format!("rivalled --to={last}"), "revocations", "xx---xx"),
             row(
                 format!("lines --line={}", line.as_str().expect("an id")),
                 "later-writes,revocations",
-                "xx----x",
+                "xx---xx",
             ),
         ],
-    );
+    )
+    .await;
 }
 
 #[tokio::test]
@@ -138,7 +151,7 @@ async fn no_command_restores_a_snapshot_that_may_outgrow_its_quota_without_sayin
     member.restart().await;
     tool.ok("snapshot save full.db").await;
     tool.ok("backup verify full.db --offline").await;
-    check(&tool, &[row("full.db", "quota", "x-xx--x")]);
+    check(&tool, &[row("full.db", "quota", "x-xx-xx")]).await;
 }
 
 #[tokio::test]
@@ -160,9 +173,10 @@ async fn no_command_restores_a_data_directory_with_a_loss_that_was_not_accepted(
     check(
         &Cairnctl::new([]),
         &[
-            row(dir(&of_cairn[0]), "missing-voters", "----x-x"),
-            row(dir(&replaced), "later-writes", "----x-x"),
-            row(dir(&of_etcd[0]), "missing-voters", "-----xx"),
+            row(dir(&of_cairn[0]), "missing-voters", "x---xxx"),
+            row(dir(&replaced), "later-writes", "x---xxx"),
+            row(dir(&of_etcd[0]), "missing-voters", "x---xxx"),
         ],
-    );
+    )
+    .await;
 }

@@ -10,6 +10,7 @@ mod continuity;
 mod disaster;
 mod faults;
 mod histories;
+mod in_place;
 mod kinds;
 mod large;
 mod losses;

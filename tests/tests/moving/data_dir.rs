@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `migrate from-data-dir` finds everything that a killed etcd had answered.
+//! `restore` finds everything that a killed etcd had answered.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
@@ -29,7 +29,7 @@ async fn the_log_of_a_killed_etcd_is_replayed_onto_its_database() {
         refused(&format!("--endpoints={} --user=ann:first put denied 1", old.url()), 1, "permission denied");
         etcdctl(&old, "put last 1");
         let content = Content::of(&old);
-        let migrate = |new: &Server| format!("migrate from-data-dir {} {}", dir.display(), into(new));
+        let migrate = |new: &Server| format!("restore {} {}", dir.display(), into(new));
         refused(&migrate(&Server::idle(Program::cairn())), 1, "stop it first");
         old.kill();
         // The second time the database is an early one, so nearly everything comes from the log.
@@ -60,7 +60,7 @@ async fn a_torn_end_of_the_log_is_forgiven_and_other_damage_makes_nothing() {
     let bytes = fs::read(&path).expect("a log");
     let end = bytes[..1 << 20].iter().rposition(|byte| *byte != 0).expect("records") + 1;
     let log = File::options().write(true).open(&path).expect("ours");
-    let line = format!("migrate from-data-dir {} --data-dir={}", dir.display(), new.display());
+    let line = format!("restore {} --data-dir={}", dir.display(), new.display());
     // A changed byte, a lost sector, a blank length, and a length that reaches past all later records.
     for (at, damage) in [(end / 2, &[!bytes[end / 2]][..]), (8192, &[0; 512]), (16, &[0; 8]), (18, &[0x20])] {
         log.write_all_at(damage, at as u64).expect("ours");
@@ -81,7 +81,7 @@ fn report(members: &[&Server], flags: &str) -> Value {
     let new = tempfile::tempdir().expect("a directory");
     let flags =
         format!("--json --initial-cluster-token=t --accept-loss=missing-voters --bump-revision=0{flags}");
-    let line = format!("migrate from-data-dir {dirs} --data-dir={} {flags}", new.path().display());
+    let line = format!("restore {dirs} --data-dir={} {flags}", new.path().display());
     serde_json::from_str(&cairnctl(&line)).expect("JSON")
 }
 
@@ -120,14 +120,14 @@ async fn the_newest_member_is_the_one_with_the_newest_last_entry() {
     let id = |report: &Value| report["new_cluster"]["cluster_id"].clone();
     assert_eq!(id(&both), id(&newest));
     assert_ne!(id(&alone), id(&newest), "members from different states refuse each other");
-    assert_ne!(id(&report(&[follower], " --bump-revision=9 --mark-compacted")), id(&newest));
+    assert_ne!(id(&report(&[follower], " --bump-revision=9")), id(&newest));
     assert_eq!(id(&report(&[leader, follower], "")), id(&report(&[follower, leader], "")));
 
     let [leader_dir, follower_dir, stale_dir] =
         members.each_ref().map(|m| m.data_dir().display().to_string());
     let mut new = Server::idle(Program::cairn());
     fs::write(format!("{leader_dir}/member/snap/db"), "lost").expect("ours");
-    let line = format!("migrate from-data-dir {stale_dir} {leader_dir} {}", into(&new));
+    let line = format!("restore {stale_dir} {leader_dir} {}", into(&new));
     refused(&line, 1, "the sound directories may lack answered writes");
     let said = cairnctl(&format!("{line} {follower_dir}"));
     let is_behind = |line: &str| line.starts_with("behind") && line.contains(&stale_dir);
@@ -172,7 +172,7 @@ async fn a_request_that_only_some_releases_accept_is_replayed_by_the_rules_of_th
     fs::copy(&early, dir.join("member/snap/db")).expect("ours");
 
     let mut new = Server::idle(Program::cairn());
-    let line = format!("migrate from-data-dir {} {}", dir.display(), into(&new));
+    let line = format!("restore {} {}", dir.display(), into(&new));
     refused(&line, 1, "run the same command again with --etcd-version");
     refused(&format!("{line} --etcd-version=3.7.0"), 1, "which has version 3.5");
     refused(&format!("{line} --etcd-version=3.5"), 128, "all three numbers");
@@ -217,7 +217,7 @@ async fn a_write_that_etcd_answered_under_nospace_is_kept_or_ends_the_conversion
         client.kv.range(read).await.expect("a read");
         old.kill();
         fs::copy(&early, dir.join("member/snap/db")).expect("ours");
-        let line = format!("migrate from-data-dir {0} --data-dir={0}.new", dir.display());
+        let line = format!("restore {0} --data-dir={0}.new", dir.display());
         if has_users {
             refused(&format!("{line} --etcd-version=3.5.1"), 1, "run `cairnctl migrate live`");
         } else {

@@ -276,9 +276,7 @@ fn missing(dir: &Path, candidates: &[PathBuf]) -> String {
         if let Err(outdated) = check_database_is_current(&database) {
             return format!("{} {outdated}", database.display());
         }
-        return format!(
-            "{dir_text} is etcd's: look at it with etcdutl, or move it with cairnctl migrate from-data-dir"
-        );
+        return format!("{dir_text} is etcd's: look at it with etcdutl, or move it with cairnctl restore");
     }
     if let Some(aside) = candidates.iter().map(|dir| quarantine_file(dir)).find(|file| file.exists()) {
         return format!(

@@ -256,7 +256,7 @@ pub(crate) fn refuse_member(dir: &Path) -> Outcome<()> {
     Err(Failure::Unable(format!("{} has a member already: name a directory that has none", dir.display())))
 }
 
-fn lock(dir: &Path) -> Outcome<File> {
+pub(crate) fn lock(dir: &Path) -> Outcome<File> {
     let file = File::open(dir).map_err(|e| Failure::io("open", dir, &e))?;
     match file.try_lock() {
         Ok(()) => Ok(file),

@@ -6,14 +6,16 @@
 //!
 //! Owns      the losses and their names, the choice among the known states of the users, and the revision bump.
 //! Holds     only [`Plan::accept`] makes an [`Accepted`], which every step that builds a store requires.
-//! Never     prints, or opens a file.
+//! Never     prints, or changes a file.
 
 mod encoded;
 mod loss;
+mod old_stores;
 mod users;
 
 pub use loss::{Loss, LossName, Rivalry, UserDifference};
-pub use users::{LaterUsers, UserChoice, compare_users, users_of};
+pub use old_stores::{GivenUp, OldStores};
+pub use users::{LaterUsers, UserChoice, compare_users};
 
 use cairn_core::{mirror::UsersStep, registry::Registry};
 use serde::{Deserialize, Serialize};
@@ -26,6 +28,8 @@ use users::KnownUsers;
 
 /// `cairnctl` writes the plan to this file in its `--plan-dir`.
 pub const PLAN_FILE: &str = "plan.json";
+/// A new store waits in this folder of the data directory until it replaces the present one.
+pub const STAGE_DIR: &str = "from-source";
 /// More revisions than a cluster uses between a loss and its recovery.
 pub const BUMP_STEP: NonZeroU64 = NonZeroU64::new(1_000_000_000).expect("it is not zero");
 /// The revisions that follow the clock begin on 1 January 2026.

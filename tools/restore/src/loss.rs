@@ -67,6 +67,15 @@ pub enum Loss {
         newest: String,
         differences: Vec<UserDifference>,
     },
+    /// An old store has other users than the source, and the other members of the new cluster could not get them.
+    LocalUsers {
+        place: String,
+        differences: Vec<UserDifference>,
+    },
+    /// An old store has authentication on, and the source has it off.
+    LocalAuthentication {
+        place: String,
+    },
     /// A backup has later objects that were not read.
     UnreadRevocations,
     /// Damage may have destroyed acknowledged entries of the WAL.
@@ -206,9 +215,13 @@ impl Loss {
             | Loss::LaterBackup { .. } => LossName::LaterWrites,
             Loss::OldStore { .. } | Loss::UnreadStore { .. } => LossName::OldStore,
             Loss::OtherSnapshot { .. } => LossName::OtherSnapshot,
-            Loss::NewerUsers { .. } | Loss::OtherUsers { .. } => LossName::NewerUsers,
+            Loss::NewerUsers { .. } | Loss::OtherUsers { .. } | Loss::LocalUsers { .. } => {
+                LossName::NewerUsers
+            }
             Loss::OlderUsers { .. } => LossName::OlderUsers,
-            Loss::UnreadRevocations | Loss::DamagedRevocations { .. } => LossName::Revocations,
+            Loss::UnreadRevocations | Loss::DamagedRevocations { .. } | Loss::LocalAuthentication { .. } => {
+                LossName::Revocations
+            }
             Loss::SavedLate => LossName::SavedLate,
             Loss::EndedLeases { .. } => LossName::Leases,
             Loss::Omitted { .. } => LossName::Settings,
@@ -246,7 +259,7 @@ impl Loss {
                 );
             }
             Loss::OldStore { .. } | Loss::UnreadStore { .. } => {
-                "To continue from that store instead, give --from a directory that has it under the name `member`. It is \
+                "To continue from that store instead, make the source a directory that has it under the name `member`. It is \
                  kept in either case."
             }
             Loss::OtherSnapshot { rivalry: Rivalry::OtherCluster, .. } => {
@@ -258,6 +271,9 @@ impl Loss {
             }
             Loss::OtherUsers { .. } => {
                 "Restore from that state instead, or repeat the changes that you want after the restore."
+            }
+            Loss::LocalUsers { .. } | Loss::LocalAuthentication { .. } => {
+                "To avoid that, restore a later source. Otherwise repeat this change before you let clients connect."
             }
             Loss::UnreadRevocations => {
                 "To avoid that, restore the newest timeline or snapshot, with the identities of all its objects. A \
@@ -347,9 +363,15 @@ impl fmt::Display for Loss {
                 }
                 Rivalry::OtherCluster => write!(f, "the snapshot {file} is of another cluster."),
             },
-            Loss::NewerUsers { place, differences } => {
+            Loss::NewerUsers { place, differences } | Loss::LocalUsers { place, differences } => {
                 write!(f, "these later changes of users, roles and passwords in {place} are undone:")?;
                 write_differences(f, differences)
+            }
+            Loss::LocalAuthentication { place } => {
+                write!(
+                    f,
+                    "{place} has authentication on, but the new cluster would give everyone full access."
+                )
             }
             Loss::OlderUsers { place, differences } => {
                 write!(f, "these later changes of users, roles and passwords in {place} are kept:")?;

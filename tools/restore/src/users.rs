@@ -10,10 +10,7 @@
 
 use crate::loss::{Loss, UserDifference};
 use cairn_common::syntax::escape_bytes;
-use cairn_core::{
-    auth::{Auth, ROOT},
-    mirror::UsersStep,
-};
+use cairn_core::{auth::ROOT, mirror::UsersStep};
 use cairn_proto::authpb::User;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,15 +29,6 @@ pub struct LaterUsers {
 pub struct UserChoice {
     pub users: UsersStep,
     pub losses: Vec<Loss>,
-}
-
-pub fn users_of(auth: &Auth) -> UsersStep {
-    UsersStep {
-        enabled: auth.enabled(),
-        revision: auth.revision(),
-        users: auth.users().cloned().collect(),
-        roles: auth.roles().cloned().collect(),
-    }
 }
 
 /// The states of the users that a plan knows of.

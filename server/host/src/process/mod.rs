@@ -11,6 +11,5 @@ pub mod signals;
 pub mod systemd;
 
 pub use recovery_request::{
-    OLD_STORE_PREFIX, RecoveryDir, RecoveryReply, RecoveryRequest, StoreState, Successions, SurveyedMember,
-    free_old_store_path,
+    RecoveryDir, RecoveryReply, RecoveryRequest, StoreState, Successions, SurveyedMember,
 };

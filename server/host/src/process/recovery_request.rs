@@ -10,6 +10,7 @@
 //!           2. the old store is renamed before the new one, so an interruption between the two can be completed.
 //! Never     decides whether a recovery is safe, or removes a store that has served.
 
+use cairn_core::stored::free_old_store_path;
 use cairn_engine::io::{ReplaceOptions, replace_file};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::{
@@ -17,13 +18,10 @@ use std::{
     io,
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
-    time::{SystemTime, UNIX_EPOCH},
+    time::SystemTime,
 };
 
-/// The name of an old store has the first free second from now on.
-const NAMES_MAX: usize = 1000;
 const SUCCESSIONS_MAX: usize = 32;
-pub const OLD_STORE_PREFIX: &str = "member.before-";
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct RecoveryRequest {
@@ -89,13 +87,6 @@ fn write_json(file: &Path, value: &impl Serialize) -> io::Result<()> {
     replace_file(file, &serde_json::to_vec(value)?, ReplaceOptions::default())
 }
 
-/// Returns a name for a store that is set aside.
-pub fn free_old_store_path(data_dir: &Path) -> io::Result<PathBuf> {
-    let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    let names = (now_s..).map(|second| data_dir.join(format!("{OLD_STORE_PREFIX}{second}")));
-    Ok(names.take(NAMES_MAX).find(|name| !name.exists()).ok_or(io::ErrorKind::AlreadyExists)?)
-}
-
 impl RecoveryDir {
     pub fn of(data_dir: &Path) -> RecoveryDir {
         RecoveryDir { data_dir: data_dir.to_owned(), dir: data_dir.join("recovery") }
@@ -158,7 +149,7 @@ impl RecoveryDir {
 
     /// Sets the member's store aside, and moves the staged one to its place. Returns where the old one is.
     pub fn install(&self) -> io::Result<PathBuf> {
-        let old_store = free_old_store_path(&self.data_dir)?;
+        let old_store = free_old_store_path(&self.data_dir, SystemTime::now())?;
         fs::rename(self.data_dir.join("member"), &old_store)?;
         File::open(&self.data_dir)?.sync_all()?;
         self.finish_install()?;

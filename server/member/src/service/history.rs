@@ -386,14 +386,8 @@ fn leases_since(lessor: &Lessor, known: Option<u64>) -> (Vec<LeaseChange>, bool)
 }
 
 fn access_rules(auth: &Auth, limits: Vec<Vec<u8>>, registry: &Registry) -> AccessRules {
-    let users = UsersStep {
-        enabled: auth.enabled(),
-        revision: auth.revision(),
-        users: auth.users().cloned().collect(),
-        roles: auth.roles().cloned().collect(),
-    };
     AccessRules {
-        users: users.encode_to_vec().into(),
+        users: UsersStep::from(auth).encode_to_vec().into(),
         limits: limits.into_iter().map(Into::into).collect(),
         registry: registry.encode_to_vec().into(),
         ..Default::default()

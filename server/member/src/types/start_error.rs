@@ -11,7 +11,7 @@ use std::path::PathBuf;
 /// Why a member did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    #[error("{} was made by etcd and is left untouched: start without --take-over-etcd=false, or copy it with `cairnctl migrate from-data-dir`", .0.display())]
+    #[error("{} was made by etcd and is left untouched: start without --take-over-etcd=false, or copy it with `cairnctl restore`", .0.display())]
     MadeByEtcd(PathBuf),
     /// The segments of Cairn and etcd have the same kind of name, so the WAL may be of either.
     #[error(

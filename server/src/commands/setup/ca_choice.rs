@@ -9,8 +9,9 @@
 
 use super::error::SetupError;
 use crate::enrollment::ca_chain;
-use cairn_core::registry::{AuthorityRecord, Registry};
+use cairn_core::registry::{AuthorityRecord, Registry, rotated_out};
 use cairn_host::security::pki::{PkiDir, authority::Authority};
+use cairn_restore::OldStores;
 use std::collections::BTreeMap;
 
 /// What the old stores on this machine know of rotations.
@@ -20,6 +21,19 @@ pub(super) struct Rotations {
     pub finished: BTreeMap<String, Vec<String>>,
     /// The new CAs of aborted rotations.
     pub aborted: Vec<String>,
+}
+
+impl Rotations {
+    pub(super) fn of(old_stores: &OldStores) -> Rotations {
+        let mut rotations = Rotations::default();
+        for authority in old_stores.summaries().filter_map(|store| store.registry.authority.as_ref()) {
+            let predecessors = rotations.finished.entry(authority.id.clone()).or_default();
+            predecessors.extend(ca_chain::predecessors(&authority.chain));
+            predecessors.extend(rotated_out(authority).cloned());
+            rotations.aborted.extend_from_slice(&authority.aborted);
+        }
+        rotations
+    }
 }
 
 #[derive(PartialEq, Debug)]

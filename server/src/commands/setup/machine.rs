@@ -13,12 +13,12 @@ use super::{
     error::SetupError,
     flags::{MachineFlags, MemberFlags},
     service::{CONFIG_FILE, MemberService},
-    stores::StoreIdentity,
 };
 use crate::config::{
     DaemonOptions,
     raw::{Invocation, RawConfig},
 };
+use cairn_core::stored::{StoreSummary, free_old_store_path};
 use cairn_host::security::{
     pki::{MemberAddress, PkiDir, PkiSettings},
     tls::DialTls,
@@ -28,7 +28,6 @@ use cairn_member::{
     peer::{client::members::fetch_members, transport::dialer::PeerDialer},
 };
 use cairn_proto::etcdserverpb as pb;
-use cairn_tls::x509::unix_seconds;
 use std::{
     fs::{self, DirBuilder, File, TryLockError},
     os::unix::fs::DirBuilderExt as _,
@@ -44,8 +43,6 @@ const SYSTEMD: &str = "/run/systemd/system";
 pub(crate) const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
 /// A process that a killed command has just forked shares the command's lock until it calls `exec`.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
-/// The name of a store that is moved aside has the first free second from now on.
-const ARCHIVE_NAMES_MAX: usize = 1000;
 
 pub(super) struct Machine {
     pub service: MemberService,
@@ -284,14 +281,13 @@ impl Machine {
         if !data_dir.join("member").exists() {
             return Ok(());
         }
-        let names = (unix_seconds(SystemTime::now())..)
-            .map(|second| data_dir.join(format!("member.before-{second}")));
-        let archive = names.take(ARCHIVE_NAMES_MAX).find(|name| !name.exists()).unwrap_or(data_dir.clone());
+        let archive = free_old_store_path(&data_dir, SystemTime::now())
+            .map_err(SetupError::io("name the old store"))?;
         fs::rename(data_dir.join("member"), &archive)
             .and_then(|()| File::open(&data_dir)?.sync_all())
             .map_err(SetupError::io(format_args!("make {}", archive.display())))?;
         // The package's member leaves such a store, and each later erasure would have to ask the operator about it.
-        if matches!(StoreIdentity::read_with_wal(&archive), Ok(Some(store)) if store.is_blank()) {
+        if matches!(StoreSummary::of_stopped(&archive), Ok(Some(store)) if store.is_blank()) {
             fs::remove_dir_all(&archive)
                 .map_err(SetupError::io(format_args!("remove {}", archive.display())))?;
         } else {

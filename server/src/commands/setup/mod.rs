@@ -17,7 +17,6 @@ mod init;
 mod join;
 mod machine;
 mod old_cluster;
-mod old_stores;
 mod rebuild;
 mod relocate;
 mod service;

@@ -9,7 +9,7 @@ use super::{
     error::SetupError,
     machine::{MEMBERS_TIMEOUT, Machine, peer_dialer},
     source::Source,
-    stores::{self, StoreIdentity},
+    stores,
 };
 use crate::enrollment::replacement::{FORMER_MEMBERS_FILE, FormerMember, FormerMembers, recorded_peer_urls};
 use cairn_client::race;
@@ -89,7 +89,8 @@ pub(crate) async fn warn_if_running(members: &FormerMembers) {
 
 /// A cluster with etcd's flags has other certificates than this machine, so an open peer port counts as a running member.
 pub(crate) async fn check_stopped(survivors: &[PathBuf]) -> Result<(), SetupError> {
-    let is_of_flags = |dir: &&PathBuf| matches!(StoreIdentity::read(dir), Ok(Some(store)) if store.registry.authority.is_none());
+    let is_of_flags =
+        |dir: &&PathBuf| matches!(stores::read(dir), Ok(Some(store)) if store.registry.authority.is_none());
     for dir in survivors.iter().filter(is_of_flags) {
         let voters = stores::voters(dir);
         let running = join_all(voters.iter().map(|voter| first_open(peer_urls_of(voter)))).await;

@@ -11,31 +11,32 @@
 
 use super::{
     backups::ServiceBackup,
-    ca_choice::{self, CaChoice},
+    ca_choice::{self, CaChoice, Rotations},
     cluster::ClusterClient,
     error::SetupError,
     flags::InitFlags,
     machine::Machine,
     old_cluster,
-    old_stores::{GivenUp, OldStores},
-    source::{self, STAGE_DIR, Source},
-    stores::{self, EMPTY_REVISION, StoreIdentity},
-    trust,
+    source::{self, Source},
+    stores, trust,
 };
 use crate::enrollment::replacement::{FormerMembers, ReplacementProof};
 use cairn_common::text::shell_word;
 use cairn_core::{
     mirror::UsersStep,
     registry::{Registry, inherit_trust},
+    stored::{EMPTY_REVISION, StoreSummary, replace_users},
 };
 use cairn_host::security::pki::{CaFiles, MemberAddress, PkiDir};
 use cairn_member::ClusterOrigin;
 use cairn_restore::{
-    Accepted, Loss, LossName, PLAN_FILE, Plan, SourceEnd, bump_by_clock, compare_users, fact_lines,
+    Accepted, GivenUp, Loss, LossName, OldStores, PLAN_FILE, Plan, STAGE_DIR, SourceEnd, bump_by_clock,
+    compare_users, fact_lines,
 };
 use serde::{Deserialize, Serialize};
 use std::{
     fs::{self, File},
+    io,
     path::{Path, PathBuf},
     process::Command,
     time::SystemTime,
@@ -180,21 +181,21 @@ impl StoreRebuild<'_> {
         );
     }
 
-    fn expected_store_in(&self, dir: &Path) -> Result<Option<StoreIdentity>, SetupError> {
+    fn expected_store_in(&self, dir: &Path) -> Result<Option<StoreSummary>, SetupError> {
         let expected = expected_store(self.machine);
         let is_expected =
-            |store: &StoreIdentity| expected.is_none_or(|expected| expected.cluster_id == store.cluster_id);
-        Ok(StoreIdentity::read(dir)?.filter(is_expected))
+            |store: &StoreSummary| expected.is_none_or(|expected| expected.cluster_id == store.cluster_id);
+        Ok(stores::read(dir)?.filter(is_expected))
     }
 
     /// Others may have joined although the command never finished. Without their quorum, it means a new recovery.
-    fn is_alone_in(&self, store: &StoreIdentity) -> bool {
+    fn is_alone_in(&self, store: &StoreSummary) -> bool {
         let last = self.machine.pki.members();
         last.cluster_id != format!("{:x}", store.cluster_id) || last.endpoints.len() <= 1
     }
 
     fn old_stores(&self) -> Result<OldStores, SetupError> {
-        Ok(OldStores::read(&self.machine.data_dir()?, self.source))
+        Ok(OldStores::read(&self.machine.data_dir()?, self.source.dirs()))
     }
 
     async fn stage_store(&self, member: &MemberAddress, stage: &Path) -> Result<StagedStore, SetupError> {
@@ -206,7 +207,7 @@ impl StoreRebuild<'_> {
         let users_as_built = plan.choose_users(false).users;
         let staged = self.choose_ca(&plan.registry, &old_stores)?;
         let held_ids = staged.ca.held_ids(&self.machine.pki)?;
-        let inherited = inherit_trust(&plan.registry, &old_stores.registries(), &held_ids);
+        let inherited = trust::merge(&plan.registry, &old_stores, &held_ids);
         let old_members = self.old_members(&plan.registry, &inherited);
         self.add_machine(&mut plan, &old_stores, &held_ids)?;
         let running = self.running_source(&plan, &staged, &old_members).await;
@@ -273,9 +274,12 @@ impl StoreRebuild<'_> {
             later_writes: self.flags.copy || self.flags.source.to.is_some(),
             current_store: is_unfinished(self.machine) && self.is_unwritten(&self.machine.data_dir()?),
         };
-        plan.losses.extend(old_stores.losses(plan.end, given_up));
-        let later_users = old_stores.later_users(plan, held_ids);
-        plan.later_users.extend(later_users);
+        let ca_ids =
+            [held_ids, &Vec::from_iter(plan.registry.authority.iter().map(|ca| ca.id.clone()))].concat();
+        let has_ca = |store: &StoreSummary| {
+            store.registry.authority.as_ref().is_some_and(|ca| ca_ids.contains(&ca.id))
+        };
+        old_stores.add_to(plan, given_up, has_ca);
         plan.highest_revision = plan.highest_revision.max(old_stores.highest_revision());
         let service = if self.flags.copy { None } else { ServiceBackup::list(self.machine, self.source) };
         if let Some(service) = service {
@@ -319,7 +323,7 @@ impl StoreRebuild<'_> {
         users_as_built: &UsersStep,
         member: &MemberAddress,
         stage: &Path,
-    ) -> Result<(StoreIdentity, i64), SetupError> {
+    ) -> Result<(StoreSummary, i64), SetupError> {
         let mut command = self.builder(member, stage)?;
         let mut names = self.accepted_names();
         // `cairnctl` always builds the users of the restore point. The chosen ones replace them below.
@@ -333,13 +337,14 @@ impl StoreRebuild<'_> {
             command.arg(format!("--bump-revision={bump}"));
         }
         source::run(command)?;
-        let store = StoreIdentity::read(stage)?.ok_or(SetupError::UnreadSource)?;
+        let store = stores::read(stage)?.ok_or(SetupError::UnreadSource)?;
         if !plan.later_users.is_empty() {
             // A backup may still run, and the plan of an etcd lacks its WAL. The choice has not seen such changes.
             if !compare_users(users_as_built, &store.users).is_empty() {
                 return Err(SetupError::ChangedUsers);
             }
-            trust::replace_users(stage, &store.users, accepted.users())?;
+            replace_users(&stage.join("member"), &store.users, accepted.users())
+                .map_err(|error| SetupError::io("record the users")(io::Error::other(error.to_string())))?;
         }
         let revision = store.revision.saturating_sub_unsigned(bump);
         Ok((store, revision))
@@ -399,7 +404,7 @@ impl StoreRebuild<'_> {
     fn choose_ca(&self, registry: &Registry, old_stores: &OldStores) -> Result<StagedStore, SetupError> {
         let mut saved = self.source.ca_dirs_beside();
         saved.push(plan_dir(self.machine));
-        let rotations = old_stores.rotations();
+        let rotations = Rotations::of(old_stores);
         let choice = ca_choice::choose(
             registry.authority.as_ref(),
             &self.machine.pki,

@@ -4,15 +4,14 @@
 use super::{error::SetupError, flags::SourceFlags};
 use cairn_core::repair::store_file;
 use cairn_host::security::pki::PkiDir;
-use cairn_takeover::resolve_data_dir;
+use cairn_restore::STAGE_DIR;
+use cairn_takeover::is_of_etcd;
 use std::{
     ffi::OsString,
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
 
-/// A new store waits in this folder of the data directory until it replaces the present one.
-pub(crate) const STAGE_DIR: &str = "from-source";
 /// These keep the source's password out of the process list.
 const SOURCE_LOGIN_VARIABLES: [&str; 2] = ["ETCDCTL_FROM_USER", "ETCDCTL_FROM_PASSWORD"];
 
@@ -96,12 +95,10 @@ impl Source {
     /// Returns the command that creates a data directory from this source. It lacks the flags of the new member.
     pub(super) fn builder(&self, flags: &SourceFlags) -> Command {
         let mut command = cairnctl();
-        match self {
-            Source::Backup(address) => command.args(["restore", address]).args(arguments(&flags.of_backup())),
-            Source::Survivors(dirs) => command.arg("recover").args(dirs),
-            Source::StoppedEtcd(dirs) => command.args(["migrate", "from-data-dir"]).args(dirs),
-            Source::RunningEtcd(_) => unreachable!("a running etcd is copied into a running cluster"),
-        };
+        command.arg("restore").args(self.dirs());
+        if let Source::Backup(address) = self {
+            command.arg(address).args(arguments(&flags.of_backup()));
+        }
         command
     }
 
@@ -112,16 +109,14 @@ impl Source {
         beside.map(PkiDir).collect()
     }
 
-    pub(crate) fn has_dir(&self, dir: &Path) -> bool {
-        let (Source::Survivors(dirs) | Source::StoppedEtcd(dirs)) = self else { return false };
-        dirs.iter().any(|own| own.canonicalize().ok() == dir.canonicalize().ok())
+    pub(super) fn dirs(&self) -> &[PathBuf] {
+        let (Source::Survivors(dirs) | Source::StoppedEtcd(dirs)) = self else { return &[] };
+        dirs
     }
-}
 
-fn is_of_etcd(dir: &Path) -> bool {
-    // A takeover may leave etcd's database where it was. The tool that reads the directory reports two members.
-    let is_of_cairn = resolve_data_dir(dir).is_ok_and(|dir| dir.join("member/CAIRN").exists());
-    dir.join("member/snap/db").exists() && !is_of_cairn
+    pub(crate) fn has_dir(&self, dir: &Path) -> bool {
+        self.dirs().iter().any(|own| own.canonicalize().ok() == dir.canonicalize().ok())
+    }
 }
 
 pub(super) fn arguments(flags: &[(&str, &str)]) -> Vec<String> {

@@ -1,61 +1,46 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Writes the CA, the revocations and the users that this machine's old stores know into the store that `cairn init --from` has built.
+//! Writes the CA and the revocations that this machine's old stores know into the store that `cairn init --from` has built.
 //!
-//! Holds     every checkpoint that the member could start from has the change.
-//! Never     decides what is newer: `cairn_core::registry` and `cairn_restore` do.
+//! Never     decides what is newer: `cairn_core::registry` does.
 
-use super::{error::SetupError, old_stores::OldStores, stores::StoreIdentity};
+use super::{error::SetupError, stores};
 use cairn_common::text::shell_word;
 use cairn_core::{
-    auth::records,
-    mirror::UsersStep,
     registry::{Registry, Revocation, inherit_trust, write_registry},
+    stored::edit_new_store,
 };
-use cairn_engine::{Db, Options, format::slot::SLOTS};
 use cairn_host::security::pki::{PkiDir, authority::NEW_MARK_FILE};
-use cairn_mvcc::{Batch, SCHEMA, SmallTree, Store};
-use std::{error::Error, io, path::Path};
+use cairn_restore::OldStores;
+use std::{io, path::Path};
 
-/// Adds what the old stores know to the registry in `stage`. `held_ids` are the CAs of the new cluster.
+/// Returns `restored` with what the old stores know. `held_ids` are the CAs of the new cluster.
+pub(super) fn merge(restored: &Registry, old_stores: &OldStores, held_ids: &[String]) -> Registry {
+    let mut stores = Vec::from_iter(old_stores.summaries());
+    stores.sort_by_key(|store| store.revision);
+    inherit_trust(restored, &Vec::from_iter(stores.into_iter().map(|store| &store.registry)), held_ids)
+}
+
+/// Adds what the old stores know to the registry in `stage`.
 pub(super) fn inherit(
     stage: &Path,
     restored: &Registry,
     old_stores: &OldStores,
     held_ids: &[String],
 ) -> Result<(), SetupError> {
-    let merged = inherit_trust(restored, &old_stores.registries(), held_ids);
+    let merged = merge(restored, old_stores, held_ids);
     warn_of_rotation(&merged, held_ids);
     if merged == *restored {
         return Ok(());
     }
     let failed =
         |reason: String| SetupError::io("record the revocations of the old stores")(io::Error::other(reason));
-    edit(stage, |batch| Ok(write_registry(batch, restored, &merged)?))
+    edit_new_store(&stage.join("member"), |batch| write_registry(batch, restored, &merged))
         .map_err(|error| failed(error.to_string()))?;
-    if StoreIdentity::read(stage)?.is_none_or(|store| store.registry != merged) {
+    if stores::read(stage)?.is_none_or(|store| store.registry != merged) {
         return Err(failed("the new store does not have them".to_owned()));
     }
     report(restored, &merged);
     Ok(())
-}
-
-/// Replaces the `present` users and roles of the store in `stage`.
-pub(super) fn replace_users(stage: &Path, present: &UsersStep, new: &UsersStep) -> Result<(), SetupError> {
-    if present == new {
-        return Ok(());
-    }
-    let pairs = |state: &UsersStep| records::all(state.enabled, state.revision, &state.users, &state.roles);
-    let replace = |batch: &mut Batch<'_>| {
-        for (key, _) in pairs(present) {
-            batch.small_delete(SmallTree::Auth, &key)?;
-        }
-        for (key, value) in pairs(new) {
-            batch.small_put(SmallTree::Auth, &key, value)?;
-        }
-        Ok(())
-    };
-    edit(stage, replace)
-        .map_err(|error| SetupError::io("record the users")(io::Error::other(error.to_string())))
 }
 
 /// Call this if the first store of a cluster has no record of the CA in `pki`.
@@ -67,22 +52,6 @@ pub(crate) fn warn_of_unrecorded(pki: &PkiDir) {
              To end that, run `cairnctl certificate rotate-ca`."
         );
     }
-}
-
-fn edit(
-    stage: &Path,
-    change: impl Fn(&mut Batch<'_>) -> Result<(), Box<dyn Error>>,
-) -> Result<(), Box<dyn Error>> {
-    let (db, _) = Db::open(&stage.join("member"), SCHEMA, Options::default())?;
-    let meta = db.view().meta().clone();
-    let mut store = Store::open(db.clone())?;
-    for _ in 0..SLOTS {
-        let mut batch = store.batch()?;
-        change(&mut batch)?;
-        batch.commit(meta.applied_index, meta.applied_term)?;
-        db.checkpoint()?;
-    }
-    Ok(db.confirm()?)
 }
 
 fn report(restored: &Registry, merged: &Registry) {

@@ -62,7 +62,7 @@ fn backups(drill: &Drill) -> Vec<PathBuf> {
 /// Makes the directory of each member with a command of `cairnctl`, and starts them. Returns the bump of the revision.
 pub(super) async fn restore(drill: &mut Drill, members: &mut [Server], command: &str) -> i64 {
     let bump = if drill.rng.random_ratio(1, 4) { BUMP } else { 0 };
-    let flags = format!("--bump-revision={bump} --mark-compacted={}", bump > 0);
+    let flags = format!("--bump-revision={bump}");
     for index in 0..members.len() {
         let line = format!("{command} {} {flags}", restore_flags(members, index));
         drill.run(Step::cairnctl(line).makes_member(&mut members[index]), &mut []).await;

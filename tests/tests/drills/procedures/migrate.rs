@@ -85,7 +85,7 @@ pub(super) async fn from_data_dir(drill: &mut Drill) {
     }
 
     let mut new = drill.new_members(&drill.cairn_program());
-    let bump = restore(drill, &mut new, &format!("migrate from-data-dir {}", data_dirs(&old))).await;
+    let bump = restore(drill, &mut new, &format!("restore {}", data_dirs(&old))).await;
     drill.verify_restored(&new, drill.workload.count(), Changes { bump, ..Changes::default() }).await;
 }
 

@@ -111,7 +111,6 @@ async fn the_tools_refuse_the_outdated_database_of_etcd() {
                 format!("snapshot restore {data}/member/snap/db --skip-hash-check --data-dir={data}.new"),
                 "before the takeover",
             ),
-            (format!("migrate from-data-dir {data} --data-dir={data}.new"), "Cairn has taken"),
         ] {
             let (code, text) = run(&tools::cairnctl(), &line);
             assert!(code != 0 && text.contains(words), "{layout:?}: {line}: {text}");
@@ -149,7 +148,7 @@ async fn the_tools_refuse_old_files_under_a_mount_point_but_not_those_of_a_later
     let lines = [
         format!("snapshot status {data}/member/snap/db"),
         format!("snapshot restore {data}/member/snap/db --skip-hash-check --data-dir={data}.restored"),
-        format!("migrate from-data-dir {data} --data-dir={data}.converted"),
+        format!("restore {data} --data-dir={data}.converted"),
         format!("hashkv {data}"),
         format!("defrag --data-dir={data}"),
     ];
@@ -287,7 +286,7 @@ async fn a_member_whose_volumes_are_missing_does_not_start_empty() {
     fs::copy(volume.with_extension("unmounted").join("db"), volume.join("db")).expect("ours");
     let data = server.data_dir().display().to_string();
     for (line, words) in [
-        (format!("migrate from-data-dir {data} --data-dir={data}.new"), "mount any missing volume"),
+        (format!("restore {data} --data-dir={data}.new"), "mount any missing volume"),
         (format!("snapshot status {data}/member/snap/db"), "before the takeover"),
     ] {
         let (code, text) = run(&tools::cairnctl(), &line);

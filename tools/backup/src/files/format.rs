@@ -25,7 +25,7 @@ const TRAILER_BYTES: u64 = 2048;
 const UNPACK: &str = "unpack it, and run the same command again with the snapshot";
 const DECRYPT: &str = "decrypt it, and run the same command again with the snapshot";
 const SAVE: &str = "to get a snapshot, run `cairnctl snapshot save FILE`";
-const FROM_DATA_DIR: &str = "on the whole data directory, run `cairnctl migrate from-data-dir DIR`";
+const FROM_DATA_DIR: &str = "on the whole data directory, run `cairnctl restore DIR`";
 const FROM_MEMBER: &str = "on the whole data directory, run `cairnctl recover DIR --data-dir NEW`";
 
 /// The place and the bytes of a mark, the name of its format, and the next step.

@@ -122,7 +122,7 @@ impl SnapshotFile {
 fn open_database(path: &Path, scratch: &Path) -> Result<File, SnapshotProblem> {
     if path.is_dir() {
         let next_step = if path.join("member/snap/db").exists() {
-            "for a data directory of etcd, run `cairnctl migrate from-data-dir DIR`"
+            "for a data directory of etcd, run `cairnctl restore DIR`"
         } else {
             "for a data directory of Cairn, run `cairnctl recover DIR`"
         };

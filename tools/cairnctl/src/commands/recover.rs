@@ -7,13 +7,13 @@
 use super::{
     CommandAction, CommandSpec, Invocation, recover_in_place,
     restore::{
-        ACCEPT_LOSS, DRY_RUN, NEW_MEMBER, PLAN_DIR, TOKEN, is_dry_run, json, member_dirs, new_member,
-        request, run_and_print,
+        ACCEPT_LOSS, DRY_RUN, FROM_WAL_DIR, NEW_MEMBER, TOKEN, json, member_dirs, new_member, request,
+        run_and_print,
     },
 };
 use crate::{
     failure::{Failure, Outcome},
-    flags::{FlagKind, FlagSpec, joined, switch, text},
+    flags::{FlagSpec, joined, switch, text},
     print,
     report::JSON,
 };
@@ -36,15 +36,10 @@ pub(super) const COMMAND: CommandSpec = CommandSpec {
     name: "recover",
     arguments: "<data dir>... [--data-dir {output dir} [options] | --in-place]",
     about: "Recovers from quorum loss: creates a new cluster from the most recent survivor",
-    flags: &joined::<17>(
+    flags: &joined::<16>(
         &[
             text("data-dir", "", "Output data directory (default: only compare the survivors)"),
-            FlagSpec::new(
-                "from-wal-dir",
-                FlagKind::List,
-                "",
-                "The --wal-dir of each old member in order, if they had one",
-            ),
+            FROM_WAL_DIR,
             JSON,
             switch("in-place", "Recover the running --members-file member of this directory"),
             FORCE,
@@ -53,7 +48,6 @@ pub(super) const COMMAND: CommandSpec = CommandSpec {
             TOKEN,
             ACCEPT_LOSS,
             DRY_RUN,
-            PLAN_DIR,
         ],
         NEW_MEMBER,
     ),
@@ -66,9 +60,8 @@ fn recover(Invocation { values, arguments, .. }: &Invocation) -> Outcome {
     };
     if values.switch("in-place") {
         let others = NEW_MEMBER.iter().chain([&TOKEN, &RESET_ROOT_PASSWORD]).map(|flag| flag.name);
-        if let Some(other) = others
-            .chain(["data-dir", "from-wal-dir", DRY_RUN.name, PLAN_DIR.name])
-            .find(|name| values.is_set(name))
+        if let Some(other) =
+            others.chain(["data-dir", "from-wal-dir", DRY_RUN.name]).find(|name| values.is_set(name))
         {
             return Err(Failure::arguments(format!("--in-place cannot be combined with --{other}")));
         }
@@ -98,11 +91,11 @@ fn recover(Invocation { values, arguments, .. }: &Invocation) -> Outcome {
         member.dir = std::env::temp_dir();
     }
     let json = json(values)?;
-    let is_dry_run = !has_target || is_dry_run(values);
+    let is_dry_run = !has_target || values.switch(DRY_RUN.name);
     let resets_password = !is_dry_run && values.switch(RESET_ROOT_PASSWORD.name);
     let root_password = if resets_password { Some(new_password()?) } else { None };
-    let source = SourceAddress::Survivors { dirs, root_password };
-    run_and_print(RestoreRequest { source, is_dry_run, ..request(values, member)? }, values, json)
+    let source = SourceAddress::Dirs { dirs, root_password, release: None };
+    run_and_print(RestoreRequest { source, is_dry_run, ..request(values, member)? }, json)
 }
 
 /// Asks twice at a terminal. Otherwise reads one line.

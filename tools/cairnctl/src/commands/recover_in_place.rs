@@ -218,7 +218,7 @@ fn build(
         ..cli::RestoreArgs::default()
     };
     let dirs = vec![cli::MemberArgs { dir: data_dir.to_owned(), wal_dir: None }];
-    let source = SourceAddress::Survivors { dirs, root_password: None };
+    let source = SourceAddress::Dirs { dirs, root_password: None, release: None };
     let request =
         RestoreRequest { source, accepted, bump: BumpRule::Always, ..RestoreRequest::of_backup(new) };
     let report = tasks::restore(request)?;

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The commands that make a data directory: `snapshot restore` and `migrate from-data-dir`.
+//! `snapshot restore`, and what it shares with the other commands that make a data directory.
 //!
-//! Owns      their flags, which are those of `etcdutl snapshot restore`, and the flags that all restores share.
+//! Owns      its flags, which are those of `etcdutl snapshot restore`, and the flags that all restores share.
 //! Never     touches a file: the tasks of `engine` do.
 
 use super::{CommandAction, CommandSpec, Invocation};
@@ -15,11 +15,10 @@ use crate::{
 };
 use cairn_engine_tool::{
     cli,
-    tasks::{self, BumpRule, RestoreReport, RestoreRequest, SourceAddress},
+    tasks::{self, BumpRule, RestoreRequest},
 };
-use cairn_etcd::{Release, bbolt::Database};
-use cairn_host::security::pki::PkiDir;
-use cairn_restore::{LossName, PLAN_FILE};
+use cairn_etcd::bbolt::Database;
+use cairn_restore::LossName;
 use std::{fs::File, num::NonZeroU64, path::PathBuf};
 
 pub(super) const NEW_MEMBER: &[FlagSpec] = &[
@@ -43,8 +42,12 @@ pub(super) const ACCEPT_LOSS: FlagSpec = FlagSpec::new(
 .own();
 pub(super) const DRY_RUN: FlagSpec =
     switch("dry-run", "Print the plan with its losses, and write nothing").own();
-pub(super) const PLAN_DIR: FlagSpec =
-    text("plan-dir", "", "For `cairn init`: only save the plan here, with password hashes and CA keys").own();
+pub(super) const FROM_WAL_DIR: FlagSpec = FlagSpec::new(
+    "from-wal-dir",
+    FlagKind::List,
+    "",
+    "The --wal-dir of each old member in order, if they had one",
+);
 /// The default of `etcdutl`.
 const ETCD_TOKEN: &str = "etcd-cluster";
 const SKIP_HASH_CHECK: FlagSpec = switch(
@@ -64,35 +67,6 @@ pub(super) const SNAPSHOT: CommandSpec = CommandSpec {
     about: "Restores an etcd snapshot or a Cairn backup to a Cairn data directory",
     flags: &joined::<12>(&[DATA_DIR, SKIP_HASH_CHECK, JSON.own(), TOKEN, MAP_SIZE, ACCEPT_LOSS], NEW_MEMBER),
     run: CommandAction::Leaf(|call| Box::pin(async move { snapshot(&call) })),
-};
-
-pub(super) const FROM_DATA_DIR: CommandSpec = CommandSpec {
-    name: "from-data-dir",
-    arguments: "<etcd's data dir>... --data-dir {output dir} [options]",
-    about: "Creates a Cairn data directory from a stopped etcd's most up-to-date member",
-    flags: &joined::<14>(
-        &[
-            DATA_DIR,
-            FlagSpec::new(
-                "from-wal-dir",
-                FlagKind::List,
-                "",
-                "The --wal-dir of each etcd member in order, if they had one",
-            ),
-            text(
-                "etcd-version",
-                "",
-                "Exact etcd version, such as 3.5.21; required if WAL replay depends on it",
-            ),
-            JSON,
-            TOKEN,
-            ACCEPT_LOSS,
-            DRY_RUN,
-            PLAN_DIR,
-        ],
-        NEW_MEMBER,
-    ),
-    run: CommandAction::Leaf(|call| Box::pin(async move { from_data_dir(&call) })),
 };
 
 pub(super) fn new_member(values: &FlagValues, from: &str) -> Outcome<cli::RestoreArgs> {
@@ -160,22 +134,8 @@ pub(super) fn member_dirs(values: &FlagValues, dirs: &[String]) -> Outcome<Vec<c
     Ok(dirs.iter().enumerate().map(member).collect())
 }
 
-pub(super) fn is_dry_run(values: &FlagValues) -> bool {
-    values.switch(DRY_RUN.name) || values.is_set(PLAN_DIR.name)
-}
-
-pub(super) fn run(request: RestoreRequest, values: &FlagValues) -> Outcome<RestoreReport> {
-    let report = tasks::restore(request)?;
-    if let Some(plan) = &report.plan
-        && let Some(dir) = values.explicit(PLAN_DIR.name)
-    {
-        PkiDir(dir.into()).write_json(PLAN_FILE, plan)?;
-    }
-    Ok(report)
-}
-
-pub(super) fn run_and_print(request: RestoreRequest, values: &FlagValues, json: bool) -> Outcome {
-    Ok(tasks::print_report(run(request, values)?, json)?)
+pub(super) fn run_and_print(request: RestoreRequest, json: bool) -> Outcome {
+    Ok(tasks::print_report(tasks::restore(request)?, json)?)
 }
 
 /// A report knows no YAML.
@@ -200,7 +160,7 @@ fn snapshot(Invocation { values, arguments, .. }: &Invocation) -> Outcome {
     }
     // etcdutl accepts every format here, and scripts set one for all their commands.
     let json = json(values).unwrap_or_default();
-    run_and_print(request(values, new)?, values, json)
+    run_and_print(request(values, new)?, json)
 }
 
 /// Restores with the errors and the log output of `etcdutl` (UT-3).
@@ -240,22 +200,4 @@ fn as_etcdutl(new: cli::RestoreArgs) -> Outcome {
     }
     log::line("info", "restored snapshot", &paths);
     Ok(())
-}
-
-fn from_data_dir(Invocation { values, arguments, .. }: &Invocation) -> Outcome {
-    let Some(first) = arguments.first() else {
-        return Err(Failure::arguments("migrate from-data-dir needs the data directories of etcd's members"));
-    };
-    let dirs = member_dirs(values, arguments)?;
-    let parse = |text: String| {
-        text.parse::<Release>()
-            .map_err(|error| Failure::arguments(format!("--etcd-version is {text}: {error}")))
-    };
-    let release = values.explicit("etcd-version").map(parse).transpose()?;
-    let request = RestoreRequest {
-        source: SourceAddress::Etcd { dirs, release },
-        is_dry_run: is_dry_run(values),
-        ..request(values, new_member(values, first)?)?
-    };
-    run_and_print(request, values, json(values)?)
 }

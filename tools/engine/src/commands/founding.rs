@@ -12,6 +12,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use cairn_backup::load;
 use cairn_core::founders::{Founders, InitialCluster, name_of, parse_initial_cluster};
 use cairn_core::replay::replay;
+use cairn_core::stored::StoreSummary;
 use cairn_core::urls::printed;
 use cairn_core::{ClusterId, Command, EntryId, LogIndex, Term};
 use cairn_engine::wal::{HardState, LogBase, LogPart};
@@ -256,10 +257,8 @@ pub(super) fn found(
 /// Reads the files again as a member would, and compares them with the report.
 fn verify(paths: &MemberPaths, reported: &NewCluster) -> Outcome<()> {
     let (store, part) = read_newest(paths)?;
-    let db = store.in_memory()?;
-    let state = replay(&db, part.entries, |_| Ok(()))?;
-    let cluster_id = state.cluster().cluster_id.map(|id| id.to_string()).unwrap_or_default();
-    let stored = (&cluster_id, &format!("{:x}", part.member_id), InspectedStore::new(db.view())?.revision());
+    let StoreSummary { cluster_id, member_id, revision, .. } = StoreSummary::of_store(&store, part)?;
+    let stored = (&ClusterId(cluster_id).to_string(), &format!("{member_id:x}"), revision);
     let expected = (&reported.cluster_id, &reported.member_id, reported.revision);
     if stored != expected {
         return Err(Failure::Damage(format!(

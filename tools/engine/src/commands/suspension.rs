@@ -9,7 +9,6 @@ use cairn_core::auth::{Auth, RecordWrite, records};
 use cairn_core::mirror::UsersStep;
 use cairn_mvcc::{Batch, SmallTree};
 use cairn_proto::authpb::User;
-use cairn_restore::users_of;
 use serde::Serialize;
 
 use crate::bytes::escaped;
@@ -51,7 +50,7 @@ impl Suspension<'_> {
 
     /// Returns the users and roles that [`Suspension::apply`] leaves.
     pub(super) fn result(&self) -> UsersStep {
-        let mut state = users_of(self.auth);
+        let mut state = UsersStep::from(self.auth);
         state.revision += AUTH_REVISION_BUMP;
         for user in state.users.iter_mut().filter(|user| self.affects(user)) {
             user.roles.clear();

@@ -14,7 +14,7 @@ mod target;
 mod to_etcd;
 mod verify;
 
-use super::{CommandAction, CommandSpec, restore};
+use super::{CommandAction, CommandSpec};
 use crate::{
     flags::{FlagSpec, duration, joined, number, switch, text},
     report::JSON,
@@ -46,7 +46,6 @@ const VERIFY: &[FlagSpec] = &[
 ];
 
 pub(super) const COMMANDS: &[CommandSpec] = &[
-    restore::FROM_DATA_DIR,
     super::offline::STORAGE,
     CommandSpec {
         name: "live",

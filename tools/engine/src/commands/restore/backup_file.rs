@@ -11,17 +11,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cairn_core::Command;
-use cairn_core::history::{History, HistoryEntry};
-use cairn_core::replay::replay;
-use cairn_core::state::{stored_auth, stored_registry};
+use cairn_core::history::HistoryEntry;
+use cairn_core::stored::StoreSummary;
 use cairn_engine::Options;
 use cairn_engine::embedded::EmbeddedKind;
 use cairn_engine::inspect::Store;
 use cairn_engine::io::Vfs;
 use cairn_engine::snapshot::{BackupFiles, BackupSummary, RestoreTo, read_head, restore};
 use cairn_engine::wal::LogPart;
-use cairn_mvcc::{InspectedStore, SCHEMA, SmallTree};
-use cairn_restore::{Accepted, Plan, SourceEnd, users_of};
+use cairn_mvcc::SCHEMA;
+use cairn_restore::{Accepted, Plan, SourceEnd};
 
 use super::Source;
 use super::report::RestoreReport;
@@ -42,15 +41,8 @@ pub(super) struct BackupFile {
     pages: u64,
     /// The entries after the checkpoint.
     log: LogPart,
-    state: FinalState,
-}
-
-/// The store with the whole WAL applied.
-#[derive(Default)]
-struct FinalState {
-    plan: Plan,
-    members: usize,
-    has_history_id: bool,
+    /// The store with the whole WAL applied.
+    state: StoreSummary,
 }
 
 pub(super) fn inspect(file: &Path) -> Outcome<BackupFile> {
@@ -63,33 +55,13 @@ pub(super) fn inspect(file: &Path) -> Outcome<BackupFile> {
         Some(EmbeddedKind::RevisionStore) => MemberPaths::kind_at(file).unwrap_or(StoreKind::Revisions),
         _ => StoreKind::Keys,
     };
-    let state = if kind == StoreKind::Keys { FinalState::read(file, &log)? } else { FinalState::default() };
+    let mut state = StoreSummary::default();
+    if kind == StoreKind::Keys {
+        let files: Arc<dyn Vfs> = Arc::new(BackupFiles::open(&*vfs(), file)?);
+        state = StoreSummary::of_store(&Store::open(&files, file, SCHEMA)?, log.clone())?;
+    }
     let (checkpoint_seq, pages) = (head.checkpoint.seq, head.checkpoint.pages);
     Ok(BackupFile { file: file.to_owned(), kind, checkpoint_seq, pages, log, state })
-}
-
-impl FinalState {
-    fn read(file: &Path, log: &LogPart) -> Outcome<FinalState> {
-        let files: Arc<dyn Vfs> = Arc::new(BackupFiles::open(&*vfs(), file)?);
-        let db = Store::open(&files, file, SCHEMA)?.in_memory()?;
-        let state = replay(&db, log.entries.clone(), |_| Ok(()))?;
-        let stored = InspectedStore::new(db.view())?;
-        let end = SourceEnd {
-            cluster_id: state.cluster().cluster_id.map_or(0, |id| id.0),
-            term: state.last_applied().term.0,
-            index: state.last_applied().index.0,
-            revision: stored.revision(),
-        };
-        let plan = Plan {
-            end,
-            highest_revision: end.revision,
-            users: users_of(&stored_auth(stored.small_scan(SmallTree::Auth)?)?),
-            registry: stored_registry(&stored.small_scan(SmallTree::Meta)?)?,
-            ..Plan::default()
-        };
-        let has_history_id = History::lock(&state.history()).record.id != 0;
-        Ok(FinalState { plan, members: state.cluster().members.iter().count(), has_history_id })
-    }
 }
 
 impl BackupFile {
@@ -110,10 +82,10 @@ impl BackupFile {
         let mut cluster = match from_flags {
             Some(cluster) => cluster,
             // One member of several may have voted and acknowledged entries since the backup, so it cannot return.
-            None if self.state.members > 1 => ClusterPlan::from_args(args)?,
+            None if self.state.members.len() > 1 => ClusterPlan::from_args(args)?,
             None => return Ok(None),
         };
-        let SourceEnd { cluster_id, term, index, .. } = self.state.plan.end;
+        let SourceEnd { cluster_id, term, index, .. } = self.plan().end;
         let owner = if is_embedded { self.log.base.install.0 } else { cluster_id };
         cluster.bind_to_state(&format!("{owner:x}-{term}-{index}"));
         Ok(Some(cluster))
@@ -122,8 +94,10 @@ impl BackupFile {
 
 impl Source for BackupFile {
     fn plan(&self) -> Plan {
-        let source = format!("{}, at revision {}", self.file.display(), self.state.plan.end.revision);
-        Plan { facts: vec![("backup".to_owned(), source)], ..self.state.plan.clone() }
+        let StoreSummary { cluster_id, revision, last_entry, users, registry, .. } = self.state.clone();
+        let facts = vec![("backup".to_owned(), format!("{}, at revision {revision}", self.file.display()))];
+        let end = SourceEnd { cluster_id, term: last_entry.term.0, index: last_entry.index.0, revision };
+        Plan { facts, end, highest_revision: revision, users, registry, ..Plan::default() }
     }
 
     fn execute(self: Box<Self>, _accepted: &Accepted, args: &RestoreArgs) -> Outcome<RestoreReport> {

@@ -10,6 +10,7 @@
 mod backup_file;
 mod comparison;
 mod etcd_dirs;
+mod in_place;
 pub(crate) mod point;
 pub(crate) mod report;
 pub(super) mod snapshot;
@@ -21,8 +22,10 @@ use cairn_backup::archive::reader::ReadOptions;
 use cairn_backup::files::{BackupSource, FileFormat};
 use cairn_etcd::Release;
 use cairn_restore::{Accepted, Loss, LossName, Plan, bump_by_clock};
+use cairn_takeover::is_of_etcd;
 use serde::Serialize;
 
+use self::in_place::InPlace;
 use self::report::RestoreReport;
 use super::founding::{ClusterPlan, check_bump};
 use crate::cli::{MemberArgs, RestoreArgs};
@@ -38,6 +41,8 @@ pub struct RestoreRequest {
     pub accepted: Vec<LossName>,
     /// Only the plan is wanted.
     pub is_dry_run: bool,
+    /// `member.dir` has a stopped member. The new one takes its place.
+    pub is_in_place: bool,
     /// The ids follow from the flags alone, as those of `etcdutl` do, and so may be those of the old cluster.
     pub has_etcd_ids: bool,
 }
@@ -45,10 +50,9 @@ pub struct RestoreRequest {
 pub enum SourceAddress {
     /// The backup of any kind in `member.file`. The options choose the point of a continuous one.
     Backup(ReadOptions),
-    /// The directories of stopped members of Cairn, and a new password for root.
-    Survivors { dirs: Vec<MemberArgs>, root_password: Option<String> },
-    /// The directories of stopped members of etcd, and the release that ran on them.
-    Etcd { dirs: Vec<MemberArgs>, release: Option<Release> },
+    /// The directories of stopped members. Those of Cairn may get a new password for root, and those of etcd may need
+    /// the release that ran on them.
+    Dirs { dirs: Vec<MemberArgs>, root_password: Option<String>, release: Option<Release> },
 }
 
 /// When the new cluster skips revisions.
@@ -94,6 +98,7 @@ impl RestoreRequest {
             member,
             accepted: Vec::new(),
             is_dry_run: false,
+            is_in_place: false,
             has_etcd_ids: false,
         }
     }
@@ -110,18 +115,27 @@ pub(crate) fn restore(request: RestoreRequest) -> Outcome<RestoreReport> {
 }
 
 fn run_steps(request: RestoreRequest) -> Outcome<RestoreReport> {
-    let RestoreRequest { source, mut member, bump, mut accepted, is_dry_run, has_etcd_ids } = request;
+    let RestoreRequest { source, mut member, bump, mut accepted, is_dry_run, is_in_place, has_etcd_ids } =
+        request;
+    let (source_dirs, has_point) = match &source {
+        SourceAddress::Backup(options) => (Vec::new(), options.goal.is_some()),
+        SourceAddress::Dirs { dirs, .. } => (dirs.iter().map(|member| member.dir.clone()).collect(), false),
+    };
+    let place = is_in_place.then(|| InPlace::begin(&member, &source_dirs)).transpose()?;
     let cluster = ClusterPlan::from_args(&member)?;
     if !has_etcd_ids {
         cluster.check_token()?;
     }
-    if !is_dry_run {
+    if !is_dry_run && !is_in_place {
         target::refuse_member(&member.dir)?;
     }
     let (source, folder_losses) = inspect(source, &member, has_etcd_ids)?;
 
     let mut plan = source.plan();
     plan.losses.extend(folder_losses);
+    if let Some(place) = &place {
+        place.add_to(&mut plan, has_point);
+    }
     if is_dry_run {
         return Ok(RestoreReport::of_plan(plan, source.fields()));
     }
@@ -134,7 +148,15 @@ fn run_steps(request: RestoreRequest) -> Outcome<RestoreReport> {
     }
     let accepted = plan.accept(&accepted, &target::own_command()).map_err(Failure::Refused)?;
 
-    let report = source.execute(&accepted, &member)?;
+    let report = match place {
+        Some(place) => place.execute(
+            source,
+            &accepted,
+            &member,
+            bump == BumpRule::AsGiven && member.bump_revision.is_none(),
+        )?,
+        None => source.execute(&accepted, &member)?,
+    };
     Ok(report.of_member(&accepted, &member))
 }
 
@@ -147,11 +169,19 @@ fn inspect(
     let scratch = &scratch_dir(member);
     let options = match address {
         SourceAddress::Backup(options) => options,
-        SourceAddress::Survivors { dirs, root_password } => {
-            return Ok((Box::new(survivors::inspect(&dirs, root_password, scratch)?), Vec::new()));
-        }
-        SourceAddress::Etcd { dirs, release } => {
-            return Ok((Box::new(etcd_dirs::inspect(&dirs, release)?), Vec::new()));
+        SourceAddress::Dirs { dirs, root_password, release } => {
+            let has_etcd_dir = dirs.iter().any(|member| is_of_etcd(&member.dir));
+            let unfit = |text: &str| Err(Failure::Usage(text.to_owned()));
+            return match (has_etcd_dir, root_password, release) {
+                (true, Some(_), _) => {
+                    unfit("--reset-root-password needs directories of Cairn: restore etcd's first")
+                }
+                (true, None, release) => Ok((Box::new(etcd_dirs::inspect(&dirs, release)?), Vec::new())),
+                (false, _, Some(_)) => unfit("--etcd-version needs directories of etcd"),
+                (false, password, None) => {
+                    Ok((Box::new(survivors::inspect(&dirs, password, scratch)?), Vec::new()))
+                }
+            };
         }
     };
     let path = member.file.as_path();

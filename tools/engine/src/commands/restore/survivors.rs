@@ -27,7 +27,7 @@ use cairn_engine::wal::{Entry, LogBase, LogInspector, LogPart, LogSurvey};
 use cairn_mvcc::{InspectedStore, SCHEMA, SmallTree};
 use cairn_proto::etcdserverpb::AlarmType;
 use cairn_proto::membershippb::Member;
-use cairn_restore::{Accepted, Loss, Plan, SourceEnd, users_of};
+use cairn_restore::{Accepted, Loss, Plan, SourceEnd};
 use serde::Serialize;
 use tempfile::TempDir;
 
@@ -204,7 +204,7 @@ impl Source for Survivors {
         let highest_revision =
             self.survivors.iter().map(|survivor| survivor.revision).max().unwrap_or_default();
         let users = if self.suspended.is_empty() {
-            users_of(&newest.auth)
+            (&newest.auth).into()
         } else {
             suspension_of(&newest.auth).result()
         };
