@@ -10,7 +10,8 @@
 use crate::checkpoint::Checkpoint;
 use crate::error::Result;
 use crate::overlay::{Direction, MapCursor, MapSource, Overlay, WriteBatch};
-use crate::tree::{self, Bounds};
+use crate::tree::{self, Bounds, ScanMode};
+use std::cmp::Ordering;
 use std::sync::Arc;
 
 /// Scans the tree at `tree_index`. `own` has the writes of a transaction, and `overlays` come newest first.
@@ -20,22 +21,31 @@ pub(crate) fn scan<'a>(
     checkpoint: &Checkpoint,
     tree_index: usize,
     bounds: Bounds<'a>,
+    mut mode: ScanMode,
     mut see: impl FnMut(&[u8], &[u8]) -> Result<bool>,
 ) -> Result<()> {
+    // A reader at an earlier stamp may need an entry that has lost its weight since.
+    mode.skips_weightless_until.take_if(|until| *until < checkpoint.stamp);
+    let (direction, from, to, before) = match mode.is_backward {
+        false => (Direction::Forward, bounds.0, bounds.1, Ordering::Less),
+        true => (Direction::Back, bounds.1, bounds.0, Ordering::Greater),
+    };
     let own = own.map(|batch| MapSource::Own(&batch.ordered[tree_index]));
     let sources =
         own.into_iter().chain(overlays.map(|overlay| MapSource::Shared(Arc::clone(overlay), tree_index)));
     let layers = sources.filter_map(|source| {
-        let mut layer = MapCursor::new(source, bounds.1);
-        layer.seek(bounds.0, Direction::Forward);
+        let mut layer = MapCursor::new(source, to);
+        layer.seek(from, direction);
         layer.head().is_some().then_some(layer)
     });
-    let mut newer = MemoryLayers { layers: layers.collect(), first: 0 };
+    let mut newer = MemoryLayers { layers: layers.collect(), first: 0, is_backward: mode.is_backward };
     newer.choose();
     let source = checkpoint.source().tallied();
     let root = &checkpoint.roots[tree_index];
-    let mut goes_on = tree::scan(&source, checkpoint.ctx(tree_index), root, bounds, |key, value| {
-        while let Some(order) = newer.key().map(|new| new.cmp(key)).filter(|order| order.is_le()) {
+    let mut goes_on = tree::scan(&source, checkpoint.ctx(tree_index), root, bounds, mode, |key, value| {
+        while let Some(order) =
+            newer.key().map(|new| new.cmp(key)).filter(|order| order.is_eq() || *order == before)
+        {
             let goes_on = newer.show(&mut see)?;
             if !goes_on || order.is_eq() {
                 return Ok(goes_on);
@@ -52,8 +62,9 @@ pub(crate) fn scan<'a>(
 /// The layers in memory that have cells left, newest first.
 struct MemoryLayers<'a> {
     layers: Vec<MapCursor<'a>>,
-    /// The newest layer among those with the lowest key.
+    /// The newest layer among those whose key comes first.
     first: usize,
+    is_backward: bool,
 }
 
 impl MemoryLayers<'_> {
@@ -94,6 +105,10 @@ impl MemoryLayers<'_> {
     }
 
     fn choose(&mut self) {
-        self.first = (0..self.layers.len()).min_by_key(|at| self.key_in(*at)).unwrap_or(0);
+        let order = |one: &usize, other: &usize| {
+            let order = self.key_in(*one).cmp(&self.key_in(*other));
+            if self.is_backward { order.reverse() } else { order }
+        };
+        self.first = (0..self.layers.len()).min_by(order).unwrap_or(0);
     }
 }

@@ -115,7 +115,7 @@ impl<'db> WriteTxn<'db> {
     ) -> Result<()> {
         let tree_index = self.view.trees.index_of_kind(tree, TreeKind::Ordered);
         let overlays = self.view.overlays().map(|layer| &layer.overlay);
-        scan(Some(&self.batch), overlays, &self.view.checkpoint, tree_index, bounds, see)
+        scan(Some(&self.batch), overlays, &self.view.checkpoint, tree_index, bounds, Default::default(), see)
     }
 
     /// Returns the value of `key`. Sees this transaction's own writes.

@@ -20,7 +20,7 @@ use crate::published::{PublishedState, Value};
 use crate::readahead::load_together;
 use crate::scan::scan;
 use crate::schema::{AppendKey, TreeDef, TreeKind};
-use crate::tree::Bounds;
+use crate::tree::{Bounds, ScanMode};
 
 /// **No snapshot isolation for an ordered tree,** where later commits are visible: `cairn_mvcc::Database` has
 /// snapshots.
@@ -140,6 +140,18 @@ impl View {
         bounds: Bounds<'_>,
         see: impl FnMut(&[u8], &[u8]) -> Result<bool>,
     ) -> Result<()> {
+        self.scan_with(tree, bounds, ScanMode::default(), see)
+    }
+
+    /// Does the same as [`View::scan`], in the given mode.
+    #[doc(hidden)]
+    pub fn scan_with(
+        &self,
+        tree: &TreeDef,
+        bounds: Bounds<'_>,
+        mode: ScanMode,
+        see: impl FnMut(&[u8], &[u8]) -> Result<bool>,
+    ) -> Result<()> {
         let overlays = self.0.overlays().map(|layer| &layer.overlay);
         scan(
             None,
@@ -147,6 +159,7 @@ impl View {
             &self.0.checkpoint,
             self.0.trees.index_of_kind(tree, TreeKind::Ordered),
             bounds,
+            mode,
             see,
         )
     }

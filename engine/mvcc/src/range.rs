@@ -12,7 +12,7 @@ use std::ops::Bound;
 use cairn_engine::Result;
 
 use crate::cell::LiveKey;
-use crate::index::{self, KeyVersion, KeyWalk, ReaderView, record_at};
+use crate::index::{self, KeyVersion, ReaderView, record_at};
 use crate::kv::{KvRef, RevisionRecord, pair_of};
 use crate::ops::{RangeEnd, RangeOp, SortOrder, SortTarget};
 use crate::pairs::PairCollector;
@@ -144,7 +144,7 @@ pub(crate) fn each_pair(
     let mut count = 0;
     let mut taken = 0;
     let mut more = false;
-    let mut see = |key: &[u8], found| {
+    let see = |key: &[u8], found| {
         count += 1;
         let mut pair = LazyPair::new(key, found);
         if !pair.passes(snapshot, op)? {
@@ -162,13 +162,6 @@ pub(crate) fn each_pair(
         };
         Ok(false)
     };
-    if back {
-        let mut walk = KeyWalk::back(snapshot, &op.keys, at);
-        while let Some((key, found)) = walk.prev()?
-            && see(key, found)?
-        {}
-    } else {
-        index::each_key(snapshot, (Bound::Included(&op.keys.key), op.keys.upper()), at, see)?;
-    }
+    index::each_key_from(snapshot, (Bound::Included(&op.keys.key), op.keys.upper()), back, at, see)?;
     Ok((count, more))
 }

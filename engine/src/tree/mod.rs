@@ -37,6 +37,7 @@ pub(crate) use read::{join_into, nth_entry};
 pub use relocate::{FileTail, RelocateResult, relocate};
 pub use scan::Bounds;
 pub(crate) use scan::scan;
+pub use scan::{Bounds, ScanMode};
 pub use scrub::{ScrubRange, ScrubResult, scrub};
 pub use verify::{Extent, ExtentKind, TreeStats, Visitor, survey, verify};
 

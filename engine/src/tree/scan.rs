@@ -4,7 +4,7 @@
 //! Holds     a leaf is opened and compared with the bounds once, so an entry costs only the copy of its key.
 //! Never     reads a node outside the bounds, or keeps a position: a cursor does.
 
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
 use super::TreeContext;
 use super::read::{Node, open_root};
@@ -14,26 +14,42 @@ use crate::page::{PageSource, TreeRoot};
 /// The lower and the upper bound of some keys.
 pub type Bounds<'k> = (Bound<&'k [u8]>, Bound<&'k [u8]>);
 
+/// How a scan walks. By default it shows every entry, from the lowest key on.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct ScanMode {
+    pub is_backward: bool,
+    /// The scan may leave out entries of weight zero that were committed up to this stamp.
+    pub skips_weightless_until: Option<u64>,
+}
+
 /// Calls `see` with each key and value within `bounds`, in order, until it returns false. Returns false if it did.
+/// The caller has compared the stamp in `mode` with that of the tree.
 pub(crate) fn scan<S: PageSource>(
     src: &S,
     ctx: &TreeContext,
     root: &TreeRoot,
     bounds: Bounds<'_>,
+    mode: ScanMode,
     see: impl FnMut(&[u8], &[u8]) -> Result<bool>,
 ) -> Result<bool> {
     let Some((node, _)) = open_root(src, ctx, root)? else { return Ok(true) };
-    LeafScan { src, ctx, key: Vec::new(), see }.node(&node, bounds)
+    LeafScan { src, ctx, mode, key: Vec::new(), see }.node(&node, bounds)
 }
 
 struct LeafScan<'a, S, F> {
     src: &'a S,
     ctx: &'a TreeContext,
+    mode: ScanMode,
     key: Vec<u8>,
     see: F,
 }
 
 impl<S: PageSource, F: FnMut(&[u8], &[u8]) -> Result<bool>> LeafScan<'_, S, F> {
+    fn in_order(&self, indexes: Range<usize>) -> impl Iterator<Item = usize> + Clone + use<S, F> {
+        let (is_backward, mirror) = (self.mode.is_backward, indexes.start + indexes.end);
+        indexes.map(move |index| if is_backward { mirror - 1 - index } else { index })
+    }
+
     fn node(&mut self, node: &Node, (low, high): Bounds<'_>) -> Result<bool> {
         let Some(below) = node.level().checked_sub(1) else { return self.leaf(node, (low, high)) };
         let src = self.src;
@@ -44,11 +60,18 @@ impl<S: PageSource, F: FnMut(&[u8], &[u8]) -> Result<bool>> LeafScan<'_, S, F> {
         };
         let first = child_at(low, 0)?;
         let last = child_at(high, node.count() - 1)?;
-        for index in first..=last {
-            if index > first {
-                node.read_children_ahead(src, ctx, index..=last, index - first);
+        let mut children = self.in_order(first..last + 1);
+        let mut opened = 0;
+        while let Some(index) = children.next() {
+            let ptr = node.child(ctx, index)?;
+            if ptr.weight == 0 && self.mode.skips_weightless_until.is_some() {
+                continue;
             }
-            let child = Node::open(src, ctx, &node.child(ctx, index)?, below, node.birth())?;
+            if opened > 0 {
+                node.read_children_ahead(src, ctx, std::iter::once(index).chain(children.clone()), opened);
+            }
+            opened += 1;
+            let child = Node::open(src, ctx, &ptr, below, node.birth())?;
             let only_in = |edge, bound| if index == edge { bound } else { Bound::Unbounded };
             if !self.node(&child, (only_in(first, low), only_in(last, high)))? {
                 return Ok(false);
@@ -77,7 +100,7 @@ impl<S: PageSource, F: FnMut(&[u8], &[u8]) -> Result<bool>> LeafScan<'_, S, F> {
         let keys = layout.keys(bytes).map_err(fault)?;
         self.key.clear();
         self.key.extend_from_slice(prefix);
-        for index in start..end {
+        for index in self.in_order(start..end) {
             let cell = keys.get(index).map_err(fault)?;
             let blob;
             let value = if cell.tail.is_some() || layout.has_blobs() {

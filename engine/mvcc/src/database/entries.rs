@@ -20,13 +20,14 @@ use super::entry::Entry;
 use super::error::Result;
 use super::keys::Keys;
 use crate::holds::RevisionHold;
-use crate::index::{KeyVersion, KeyWalk, ReaderView, each_key};
+use crate::index::{KeyVersion, ReaderView, each_key_from};
 use crate::keyset::after;
 use crate::kv::RevisionRecord;
 use crate::revision::Revision;
 use crate::trees::REV;
 
-const PART_KEYS_MIN: usize = 32;
+/// The first part has one key, because many callers take only that. Each further part is this much larger.
+const PART_GROWTH: usize = 4;
 const PART_KEYS_MAX: usize = 2048;
 /// A group ends with the record that reaches this size.
 const GROUP_BYTES_MAX: u64 = 256 << 10;
@@ -75,7 +76,7 @@ enum Direction {
 impl Entries {
     pub(super) fn new(db: Db, hold: RevisionHold, keys: Keys) -> Entries {
         let (front, back) = Default::default();
-        Entries { db, hold, rest: Some(keys), part_keys: PART_KEYS_MIN, front, back }
+        Entries { db, hold, rest: Some(keys), part_keys: 1, front, back }
     }
 
     /// Returns the side at which a walk in this direction begins, and the other one.
@@ -144,16 +145,12 @@ impl Entries {
         };
         let trees = ReaderView::new(&self.db);
         let at = Revision::end_of(self.hold.main());
-        if direction == Direction::Forward {
-            each_key(&trees, (Bound::Included(&keys.key), keys.upper()), at, |key, found| {
-                Ok(note(key, found))
-            })?;
-        } else {
-            let mut walk = KeyWalk::back(&trees, &keys, at);
-            while walk.prev()?.is_some_and(|(key, found)| note(key, found)) {}
-        }
+        let bounds = (Bound::Included(&keys.key[..]), keys.upper());
+        each_key_from(&trees, bounds, direction == Direction::Backward, at, |key, found| {
+            Ok(note(key, found))
+        })?;
         self.rest = (part.len() == self.part_keys).then_some(rest);
-        self.part_keys = (2 * self.part_keys).min(PART_KEYS_MAX);
+        self.part_keys = (PART_GROWTH * self.part_keys).min(PART_KEYS_MAX);
         Ok(part)
     }
 }

@@ -15,7 +15,7 @@ use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
-use cairn_engine::tree::Bounds;
+use cairn_engine::tree::{Bounds, ScanMode};
 use cairn_engine::{AppendKey, Cursor, Db, Error, Result, TreeDef, Value, View, WriteTxn};
 
 use crate::cell::{IndexCell, LiveKey, VisibleRevision};
@@ -337,16 +337,32 @@ pub(crate) fn find<T: TreeSource>(trees: &T, key: &[u8], at: Revision) -> Result
 /// Calls `see` with each key within `bounds` that exists at `at`, in order, until it returns false.
 pub(crate) fn each_key(
     snapshot: &ReaderView<'_>,
+    bounds: Bounds<'_>,
+    at: Revision,
+    see: impl FnMut(&[u8], KeyVersion) -> Result<bool>,
+) -> Result<()> {
+    each_key_from(snapshot, bounds, false, at, see)
+}
+
+/// Does the same as [`each_key`], from either end. It opens no subtree whose keys were all deleted before `at`.
+pub(crate) fn each_key_from(
+    snapshot: &ReaderView<'_>,
     (low, high): Bounds<'_>,
+    is_backward: bool,
     at: Revision,
     mut see: impl FnMut(&[u8], KeyVersion) -> Result<bool>,
 ) -> Result<()> {
+    // A read within a transaction does not see the rest of its revision.
+    let last_whole = if at >= Revision::end_of(at.main) { at.main } else { at.main - 1 };
+    let mode = ScanMode { is_backward, skips_weightless_until: u64::try_from(last_whole).ok() };
     // The key at which the walk continues in a newer view.
     let mut next: Option<Vec<u8>> = None;
     loop {
         let from = next.take();
+        let rest = |bound| from.as_deref().map_or(bound, Bound::Included);
+        let bounds = if is_backward { (low, rest(high)) } else { (rest(low), high) };
         let mut steps = 0;
-        snapshot.scan(&IDX, (from.as_deref().map_or(low, Bound::Included), high), |key, cell| {
+        snapshot.view().scan_with(&IDX, bounds, mode, |key, cell| {
             if steps == STEPS_A_VIEW {
                 next = Some(key.to_vec());
                 return Ok(false);
@@ -365,7 +381,7 @@ pub(crate) fn each_key(
     }
 }
 
-/// Walks over the keys of an interval that exist at a revision, in order, from either end.
+/// Walks over the keys of an interval that exist at a revision, in order.
 pub(crate) struct KeyWalk<'a, T> {
     trees: &'a T,
     cursor: Cursor<'a>,
@@ -378,26 +394,11 @@ pub(crate) struct KeyWalk<'a, T> {
 }
 
 impl<'a, T: TreeSource> KeyWalk<'a, T> {
-    fn new(trees: &'a T, keys: &'a KeyRange, at: Revision) -> Self {
-        KeyWalk { trees, cursor: trees.cursor(&IDX), keys, at, key: Vec::new(), steps: 0, last: Vec::new() }
-    }
-
     /// Starts before the first key of the interval.
     pub(crate) fn forward(trees: &'a T, keys: &'a KeyRange, at: Revision) -> Self {
-        let mut walk = KeyWalk::new(trees, keys, at);
-        walk.cursor.seek(&keys.key);
-        walk
-    }
-
-    /// Starts after the last key of the interval.
-    pub(crate) fn back(trees: &'a T, keys: &'a KeyRange, at: Revision) -> Self {
-        let mut walk = KeyWalk::new(trees, keys, at);
-        match keys.upper() {
-            Bound::Unbounded => walk.cursor.seek_end(),
-            Bound::Included(key) => walk.cursor.seek_after(key),
-            Bound::Excluded(key) => walk.cursor.seek(key),
-        }
-        walk
+        let mut cursor = trees.cursor(&IDX);
+        cursor.seek(&keys.key);
+        KeyWalk { trees, cursor, keys, at, key: Vec::new(), steps: 0, last: Vec::new() }
     }
 
     /// Makes a new cursor if this releases an old view. The caller must move it to the old position.
@@ -418,26 +419,6 @@ impl<'a, T: TreeSource> KeyWalk<'a, T> {
             }
             let Some((key, value)) = self.cursor.next()? else { return Ok(None) };
             if self.keys.is_past(key) {
-                return Ok(None);
-            }
-            step(&mut self.steps, &mut self.last, key);
-            self.trees.count_scanned()?;
-            if let Some(found) = resolve(self.trees, key, &cell_of(value)?, self.at)? {
-                self.key.clear();
-                self.key.extend_from_slice(key);
-                return Ok(Some((&self.key, found)));
-            }
-        }
-    }
-
-    /// Returns the previous existing key.
-    pub(crate) fn prev(&mut self) -> Result<Option<(&[u8], KeyVersion)>> {
-        loop {
-            if self.steps == STEPS_A_VIEW && self.renew() {
-                self.cursor.seek(&self.last);
-            }
-            let Some((key, value)) = self.cursor.prev()? else { return Ok(None) };
-            if key < &self.keys.key[..] {
                 return Ok(None);
             }
             step(&mut self.steps, &mut self.last, key);
@@ -593,13 +574,10 @@ mod tests {
             let snapshot = ReaderView::new(&db);
             let begun_at = db.stats().checkpoint_seq;
             let at = Revision::end_of(revision);
-            let mut walk =
-                if back { KeyWalk::back(&snapshot, &all, at) } else { KeyWalk::forward(&snapshot, &all, at) };
             let mut held_until = None;
-            for step in 0..KEYS {
+            let mut step = 0;
+            let mut see = |found: &[u8]| {
                 let want = if back { KEYS - 1 - step } else { step };
-                let found = if back { walk.prev() } else { walk.next() };
-                let (found, _) = found.expect("walks").expect("all keys are there at the revision");
                 assert_eq!(found, &key(want)[..], "step {step}");
                 if step % 5000 == 0 {
                     // Keys appear and disappear on both sides of the walk.
@@ -615,7 +593,17 @@ mod tests {
                         held_until = Some(step);
                     }
                 }
+                step += 1;
+                true
+            };
+            if back {
+                let bounds = (Bound::Unbounded, Bound::Unbounded);
+                each_key_from(&snapshot, bounds, true, at, |found, _| Ok(see(found))).expect("walks");
+            } else {
+                let mut walk = KeyWalk::forward(&snapshot, &all, at);
+                while walk.next().expect("walks").is_some_and(|(found, _)| see(found)) {}
             }
+            assert_eq!(step, KEYS, "all keys are there at the revision");
             let held_until = held_until.expect("the first view was let go of");
             assert!((STEPS_A_VIEW..STEPS_A_VIEW + 5000).contains(&held_until), "held for {held_until} keys");
         }
