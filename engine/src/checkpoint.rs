@@ -12,6 +12,7 @@ use crate::commit::{CheckpointSeq, CommitMeta};
 use crate::dictionaries::{DictionarySet, DictionarySource, codec};
 use crate::error::Result;
 use crate::format::slot::CommitSlot;
+use crate::lookup_cache::LookupCache;
 use crate::options::{Options, PageSourceKind};
 use crate::page::{PAGE_BYTES, TreeRoot};
 use crate::prefetch;
@@ -33,6 +34,7 @@ pub(crate) struct Checkpoint {
     /// The index of the tree of dictionaries, if that has any.
     dictionary_tree: Option<usize>,
     dictionaries: OnceLock<DictionarySet>,
+    lookup_cache: OnceLock<LookupCache>,
 }
 
 impl Checkpoint {
@@ -56,6 +58,7 @@ impl Checkpoint {
             branches,
             dictionary_tree,
             dictionaries: OnceLock::new(),
+            lookup_cache: OnceLock::new(),
         }
     }
 
@@ -130,8 +133,9 @@ impl Checkpoint {
         let Some(map) = self.source.map() else { return Ok(None) };
         let ctx = &self.ctxs[tree_index];
         let root = &self.roots[tree_index];
-        let leaf = self.branches[tree_index].leaf_of(&self.source, ctx, root, u128::from_be_bytes(*key))?;
-        Ok(leaf.inspect(|leaf| prefetch::leaf(map, leaf)))
+        let key = u128::from_be_bytes(*key);
+        let leaf = self.branches[tree_index].leaf_of(&self.source, ctx, root, key)?;
+        Ok(leaf.inspect(|leaf| prefetch::leaf(map, leaf, key)))
     }
 
     /// Looks for `key` in its leaf if that is known, and otherwise from the root.
@@ -142,10 +146,24 @@ impl Checkpoint {
         tree_index: usize,
         key: &[u8],
     ) -> Result<Option<ValueRef>> {
-        match leaf {
-            Some(leaf) => leaf.get(&self.source, &self.ctxs[tree_index], key),
-            None => tree::get(&self.source.tallied(), &self.ctxs[tree_index], &self.roots[tree_index], key),
+        let (ctx, root) = (&self.ctxs[tree_index], &self.roots[tree_index]);
+        let Some(leaf) = leaf else {
+            return match self.lookup_cache.get() {
+                Some(cache) => tree::get(&cache.over(&self.source), ctx, root, key),
+                None => tree::get(&self.source.tallied(), ctx, root, key),
+            };
+        };
+        let place = key.try_into().ok().and_then(|key| leaf.known_place(u128::from_be_bytes(key)));
+        match place.and_then(|place| self.source.verified_bytes(leaf.ptr.page, place)) {
+            Some(value) => Ok(Some(ValueRef(value))),
+            None => leaf.get(&self.source, ctx, key),
         }
+    }
+
+    /// Keeps the nodes that lookups read from now on.
+    pub(crate) fn cache_lookups(&self) {
+        assert!(self.source.map().is_none(), "a map has the page cache");
+        self.lookup_cache.get_or_init(LookupCache::default);
     }
 
     pub(crate) fn weight(&self, tree_index: usize, lo: Bound<&[u8]>, hi: Bound<&[u8]>) -> Result<u64> {

@@ -35,6 +35,7 @@ pub mod inspect;
 pub mod io;
 mod locktimes;
 mod logsize;
+mod lookup_cache;
 mod maintain;
 #[cfg(not(feature = "sim"))]
 mod marks;

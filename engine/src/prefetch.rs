@@ -28,12 +28,15 @@ pub(crate) fn values<'v>(values: &[Option<&'v [u8]>]) -> impl Iterator<Item = Op
     values.iter().copied().inspect(move |_| _ = loads.next())
 }
 
-/// Loads the keys of a leaf, and the place where the wanted value probably is.
+/// Loads the directory of a leaf, or else its keys and the place where the wanted value probably is.
 #[inline]
-pub(crate) fn leaf(map: &MapView, leaf: &LeafAt<'_>) {
+pub(crate) fn leaf(map: &MapView, leaf: &LeafAt<'_>, key: u128) {
+    if leaf.prefetch_directory(key) {
+        return;
+    }
     let start = leaf.ptr.page.byte_offset();
     let bytes = usize::from(leaf.ptr.npages) * PAGE_BYTES;
-    let guess = KEYS_BYTES + (leaf.share_before * bytes.saturating_sub(KEYS_BYTES) as f32) as usize;
+    let guess = KEYS_BYTES + (leaf.share_before(key) * bytes.saturating_sub(KEYS_BYTES) as f32) as usize;
     map.prefetch(start + guess as u64, GUESS_BYTES);
     map.prefetch(start, KEYS_BYTES);
 }

@@ -398,6 +398,15 @@ impl FileSource {
         (0..npages).all(|page| self.file.verified.get(first.get() + u64::from(page)))
     }
 
+    /// Returns a part of the extent at `first`, if a reader may use its pages without a further check.
+    #[inline]
+    pub(crate) fn verified_bytes(&self, first: PageId, part: Range<usize>) -> Option<PageBuf> {
+        let mut pages = part.start / PAGE_BYTES..part.end.div_ceil(PAGE_BYTES);
+        let is_usable = !part.is_empty() && pages.all(|page| self.is_verified(first.plus(page as u64)));
+        let map = self.map.as_ref().filter(|_| is_usable)?;
+        Some(map.slice(first.byte_offset() + part.start as u64, part.len()).into())
+    }
+
     fn map_of(&self, first: PageId, npages: u32) -> Option<&MapView> {
         let end = first.byte_offset() + u64::from(npages) * PAGE_BYTES as u64;
         self.map.as_ref().filter(|map| end <= map.reserved())

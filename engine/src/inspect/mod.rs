@@ -238,6 +238,11 @@ impl Store {
         }
     }
 
+    /// Keeps up to 512 MiB of the nodes that lookups read, for a caller that looks up many keys.
+    pub fn cache_lookups(&self) {
+        self.checkpoint.cache_lookups();
+    }
+
     /// Returns the checkpoint as a normal view.
     pub fn view(&self) -> View {
         let holds = Arc::new(LockTimes::new(None));

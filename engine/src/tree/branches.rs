@@ -1,16 +1,20 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The branches of an append tree in memory, so that a read opens and checks only its leaf.
 //!
-//! Owns      the separators, as numbers, and the pointers of each branch that a read has passed.
+//! Owns      the separators, as numbers, and the pointers of each branch that a read has passed, and the directories of
+//!           the leaves that are read often.
 //! Holds     1. a branch passes every check before it is remembered;
 //!           2. the branches belong to one root, whose pages do not change while it has readers;
-//!           3. at most [`BRANCHES_MAX`] are remembered. A read below any other branch takes the usual way.
-//! Never     remembers a leaf.
+//!           3. at most [`BRANCHES_MAX`] are remembered. A read below any other branch takes the usual way. The same
+//!              holds for [`DIRECTORY_ENTRIES_MAX`].
+//! Never     remembers a value.
 
+use std::ops::Range;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 
 use super::TreeContext;
+use super::directory::LeafDirectory;
 use super::read::{Node, ValueRef};
 use crate::error::Result;
 use crate::format::DecodeError;
@@ -19,12 +23,17 @@ use crate::schema::AppendKey;
 
 /// This many branches take about 6 MiB, and lead to about 4 GiB of leaves.
 const BRANCHES_MAX: usize = 256;
+/// The directories take 16 MiB with this many entries.
+const DIRECTORY_ENTRIES_MAX: usize = 2 << 20;
+/// Each checkpoint begins without directories, and making one costs about as much as this many reads of a full leaf.
+const READS_BEFORE_DIRECTORY: u8 = 8;
 
 /// The remembered branches under one root.
 #[derive(Default)]
 pub(crate) struct BranchCache {
     root: OnceLock<CachedBranch>,
     count: AtomicUsize,
+    directory_entries: AtomicUsize,
 }
 
 struct CachedBranch {
@@ -33,18 +42,49 @@ struct CachedBranch {
     children: Vec<NodePtr>,
     /// Empty if the children are leaves.
     below: Vec<OnceLock<CachedBranch>>,
+    /// Empty unless the children are leaves.
+    leaves: Vec<CachedLeaf>,
+}
+
+#[derive(Default)]
+struct CachedLeaf {
+    reads: AtomicU8,
+    /// `None` within it if the leaf gets none.
+    directory: OnceLock<Option<LeafDirectory>>,
 }
 
 /// The leaf that covers a key.
 pub(crate) struct LeafAt<'a> {
     pub ptr: &'a NodePtr,
     parent_birth: u64,
-    /// A guess at the share of its entries that come before the key, from 0 to 1.
-    pub share_before: f32,
+    branch: &'a CachedBranch,
+    index: usize,
+    directory_entries: &'a AtomicUsize,
 }
 
 impl LeafAt<'_> {
     #[inline]
+    fn directory(&self) -> Option<&LeafDirectory> {
+        self.branch.leaves[self.index].directory.get()?.as_ref()
+    }
+
+    /// Begins to load the key's entry in the directory. Returns false if the leaf has none.
+    #[inline]
+    pub(crate) fn prefetch_directory(&self, key: u128) -> bool {
+        self.directory().map(|directory| directory.prefetch(key)).is_some()
+    }
+
+    /// Returns a guess at the share of its entries that come before the key, from 0 to 1.
+    pub(crate) fn share_before(&self, key: u128) -> f32 {
+        self.branch.share(self.index, key)
+    }
+
+    /// Returns the place of the key's value in the leaf, if the directory knows it.
+    #[inline]
+    pub(crate) fn known_place(&self, key: u128) -> Option<Range<usize>> {
+        self.directory()?.find(key)
+    }
+
     pub(crate) fn get<S: PageSource>(
         &self,
         src: &S,
@@ -52,6 +92,14 @@ impl LeafAt<'_> {
         key: &[u8],
     ) -> Result<Option<ValueRef>> {
         let leaf = Node::open(src, ctx, self.ptr, 0, self.parent_birth)?;
+        let CachedLeaf { reads, directory } = &self.branch.leaves[self.index];
+        if directory.get().is_none() && reads.fetch_add(1, Ordering::Relaxed) >= READS_BEFORE_DIRECTORY {
+            directory.get_or_init(|| {
+                let entries =
+                    self.directory_entries.fetch_add(leaf.count(), Ordering::Relaxed) + leaf.count();
+                (entries <= DIRECTORY_ENTRIES_MAX).then(|| LeafDirectory::of(&leaf))?
+            });
+        }
         match leaf.search(src, ctx, key, 0)? {
             Ok(index) => leaf.into_value(src, ctx, index).map(Some),
             Err(_) => Ok(None),
@@ -88,7 +136,8 @@ impl BranchCache {
             match branch.below.get(index) {
                 Some(below) => slot = below,
                 None => {
-                    return Ok(Some(LeafAt { ptr, parent_birth, share_before: branch.share(index, key) }));
+                    let directory_entries = &self.directory_entries;
+                    return Ok(Some(LeafAt { ptr, parent_birth, branch, index, directory_entries }));
                 }
             }
         }
@@ -122,6 +171,7 @@ impl CachedBranch {
             separators: (1..node.count()).map(separator).collect::<Result<_>>()?,
             children: (0..node.count()).map(|index| node.child(ctx, index)).collect::<Result<_>>()?,
             below: (0..branches).map(|_| OnceLock::new()).collect(),
+            leaves: (branches..node.count()).map(|_| CachedLeaf::default()).collect(),
         })
     }
 }

@@ -23,7 +23,7 @@ const SIBLINGS_AHEAD_MAX: usize = 32;
 
 /// A value, and a reference that keeps its bytes in memory.
 #[derive(Clone, Debug)]
-pub struct ValueRef(PageBuf);
+pub struct ValueRef(pub(crate) PageBuf);
 
 impl ValueRef {
     /// Returns the bytes without a reference to a mapping. Copies them if they are mapped.

@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, RangeBounds};
+use std::os::unix::fs::FileExt as _;
 
 use bytes::Bytes;
 use cairn_engine::io::{Budget, Progress};
 use cairn_engine::sim::SplitMix;
-use cairn_engine::{CommitMeta, Db, InstallId, Options, TreeDef, TreeKind, WriteTxn};
+use cairn_engine::{CommitMeta, Db, Error, InstallId, Options, TreeDef, TreeKind, WriteTxn};
 
 const LOG: TreeDef = TreeDef { id: 1, name: "log", kind: TreeKind::Append, leaf_pages: 1, weight: |_, _| 1 };
 const MAP: TreeDef = TreeDef { id: 2, name: "map", kind: TreeKind::Ordered, leaf_pages: 1, weight: |_, _| 1 };
@@ -101,6 +102,35 @@ fn a_read_of_an_append_tree_opens_only_its_leaf_as_far_as_branches_are_remembere
         extents_of_all_reads();
         db.checkpoint().expect("makes a checkpoint");
         assert!(extents_of_all_reads() > end, "a new checkpoint's branches are opened and checked");
-        assert_eq!(extents_of_all_reads() == end, all_remembered, "{end} keys");
+        assert_eq!(extents_of_all_reads() <= end, all_remembered, "{end} keys");
     }
+}
+
+#[test]
+fn a_value_that_a_directory_finds_is_verified_at_its_first_read() {
+    const WIDE: TreeDef = TreeDef { leaf_pages: 8, ..LOG };
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let db =
+        Db::create(dir.path(), const { &[WIDE] }, InstallId(7), Options::default()).expect("a new store");
+    let key = |n: u64| u128::from(n).to_be_bytes();
+    let value = |n: u64| format!("value {n:06} {:400}", "");
+    let mut txn = db.begin().expect("healthy");
+    (0..300).for_each(|n| txn.append(&WIDE, key(n), value(n).into()));
+    txn.commit(CommitMeta::default(), 1).expect("commits");
+    db.checkpoint().expect("makes a checkpoint");
+    let view = db.view();
+    let opens_leaf = |_: &u32| {
+        let before = db.stats().extents_read;
+        assert_eq!(view.get(&WIDE, &key(0)).expect("reads").as_deref(), Some(value(0).as_bytes()));
+        db.stats().extents_read > before
+    };
+    assert!((0..100).take_while(opens_leaf).count() < 100, "the leaf gets a directory");
+
+    // This value is in the same leaf, on a page that no read has touched.
+    let path = dir.path().join("engine.db");
+    let bytes = std::fs::read(&path).expect("it exists");
+    let at = bytes.windows(12).position(|bytes| bytes == b"value 000050").expect("it is stored");
+    let file = std::fs::File::options().write(true).open(path).expect("it opens");
+    file.write_all_at(b"V", at as u64).expect("it is written");
+    assert!(matches!(view.get(&WIDE, &key(50)), Err(Error::Corrupt(_))));
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use cairn_engine::io::{StdVfs, Vfs};
 use cairn_engine::{Db, Stats};
-use cairn_mvcc::{KeyRange, RangeEnd, RangeOp, Reader, SCHEMA, SortOrder, Store};
+use cairn_mvcc::{DeleteOp, KeyRange, RangeEnd, RangeOp, Reader, SCHEMA, SortOrder, Store};
 
 use crate::alloc::allocations;
 use crate::member::{GROUP, Member, get, key, options, scatter};
@@ -68,7 +68,8 @@ fn a_get_opens_a_path_and_a_leaf_sums_few_pages_once_and_allocates_little() {
     assert!(cold.extents <= 3.1 && warm.extents <= 3.0, "a path in the index, and the leaf of the record");
     assert!(cold.pages <= 2.5, "{} pages summed for one get", cold.pages);
     assert!(warm.pages == 0.0, "nothing is summed twice");
-    assert!(warm.allocations <= 6.0, "{} allocations for one get", warm.allocations);
+    // A few of the reads make the directory of their leaf.
+    assert!(warm.allocations <= 6.05, "{} allocations for one get", warm.allocations);
 }
 
 #[test]
@@ -117,5 +118,41 @@ fn a_list_in_large_parts_walks_its_keys_once_as_far_as_its_notes_reach() {
         // Each pair has a key and a record.
         let walked_again = reader.counts().looked - before - 2 * whole.len() as u64;
         assert!(walked_again <= walked_again_max, "{walked_again} keys: {op:?}");
+    }
+}
+
+#[test]
+fn a_repeated_list_opens_no_leaf_of_the_records() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (db, reader) = opened(&dir);
+    let list =
+        |_| assert_eq!(reader.range(&RangeOp::new(KeyRange::all())).expect("reads").kvs.len() as u64, KEYS);
+    cost(&db, 2, list);
+    let again = cost(&db, 1, list);
+    show("list, again", &again);
+    assert!(again.extents <= KEYS as f64 / 50.0, "only the leaves of the index: {}", again.extents);
+}
+
+#[test]
+fn the_first_live_key_from_either_end_costs_no_walk_over_the_deleted_ones() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (db, reader) = opened(&dir);
+    let before = reader.revision().expect("reads");
+    let mut store = Store::open(db.clone()).expect("opens");
+    let mut batch = store.batch().expect("begins");
+    for (from, to) in [(0, KEYS / 2), (KEYS / 2 + 1, KEYS)] {
+        let keys = KeyRange { key: key(from), end: RangeEnd::Until(key(to)) };
+        batch.delete_range(&DeleteOp { keys, prev_kv: false }).expect("applies");
+    }
+    batch.commit(KEYS + 1, 1).expect("commits");
+    db.checkpoint().expect("makes a checkpoint");
+    let reader = store.reader();
+    for sort_order in [SortOrder::None, SortOrder::Descend] {
+        let op = RangeOp { limit: 1, sort_order, ..RangeOp::new(KeyRange::all()) };
+        let first = cost(&db, 1, |_| assert_eq!(reader.range(&op).expect("reads").count, 1));
+        show("first live key", &first);
+        assert!(first.extents <= 8.0, "{} extents", first.extents);
+        let earlier = RangeOp { revision: before, limit: 0, ..op };
+        assert_eq!(reader.range(&earlier).expect("reads").kvs.len() as u64, KEYS);
     }
 }

@@ -1,0 +1,60 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The nodes that lookups have read from a file without a map. A walk in key order looks up a record for each key, and
+//! would otherwise read its whole leaf each time.
+//!
+//! Owns      the copies, which belong to one checkpoint.
+//! Holds     a copy is verified at each use, just as bytes that come from the file are.
+//! Never     evicts: lookups are spread evenly, so the first leaves are as useful as any.
+
+use std::collections::HashMap;
+
+use parking_lot::Mutex;
+
+use crate::error::Result;
+use crate::page::{PageBuf, PageId, PageSource};
+use crate::treefile::FileSource;
+
+const CACHED_BYTES_MAX: usize = 512 << 20;
+/// A longer extent is a blob, which only one key needs.
+const LEAF_PAGES_MAX: u32 = 8;
+
+#[derive(Default)]
+pub(crate) struct LookupCache(Mutex<CachedExtents>);
+
+#[derive(Default)]
+struct CachedExtents {
+    by_place: HashMap<(PageId, u32), PageBuf>,
+    bytes: usize,
+}
+
+pub(crate) struct CachingSource<'a> {
+    cache: &'a LookupCache,
+    source: &'a FileSource,
+}
+
+impl LookupCache {
+    pub(crate) fn over<'a>(&'a self, source: &'a FileSource) -> CachingSource<'a> {
+        CachingSource { cache: self, source }
+    }
+}
+
+impl PageSource for CachingSource<'_> {
+    fn extent(&self, first: PageId, npages: u32) -> Result<PageBuf> {
+        let mut cached = self.cache.0.lock();
+        if let Some(extent) = cached.by_place.get(&(first, npages)) {
+            return Ok(extent.clone());
+        }
+        let extent = self.source.extent(first, npages)?;
+        if npages <= LEAF_PAGES_MAX && cached.bytes + extent.len() <= CACHED_BYTES_MAX {
+            cached.bytes += extent.len();
+            cached.by_place.insert((first, npages), extent.clone());
+        }
+        Ok(extent)
+    }
+
+    fn is_verified(&self, _: PageId) -> bool {
+        false
+    }
+
+    fn set_verified(&self, _: PageId) {}
+}
