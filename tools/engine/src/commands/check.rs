@@ -274,6 +274,7 @@ fn walk(
 }
 
 fn check_content(store: &Store, findings: &mut Findings) -> Result<ContentReport, Error> {
+    store.cache_lookups();
     let stored = InspectedStore::new(store.view())?;
     let entries: u64 = store.slot().roots.iter().map(|(_, root)| root.entries).sum();
     let mut progress = Progress::new("comparing the trees", ProgressUnit::Things("entries"), entries);

@@ -255,6 +255,7 @@ impl MemberContents {
 
     fn open_newest(&mut self) -> Result<OpenStore, StepError> {
         let store = Store::open(&self.paths.vfs, &self.paths.store, SCHEMA)?;
+        store.cache_lookups();
         if !self.with_log && skipped_index(&store).is_some() {
             eprintln!(
                 "engine: warning: the newest checkpoint is damaged, so this shows an older one: run engine check"
