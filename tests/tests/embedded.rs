@@ -40,7 +40,6 @@ fn text_of(error: DatabaseError) -> String {
     match error {
         DatabaseError::Compacted => "required revision has been compacted".into(),
         DatabaseError::FutureRevision => "required revision is a future revision".into(),
-        DatabaseError::DuplicateKey(_) => "duplicate key given in txn request".into(),
         other => other.to_string(),
     }
 }
@@ -96,11 +95,15 @@ async fn compare_transaction(db: &Database, etcd: &mut Client, rng: &mut ChaCha8
         ours.when(condition);
         theirs.compare.push(compare);
     }
+    // etcd refuses two writes to one key, so it gets only the last.
+    let mut puts: Vec<(Vec<u8>, Vec<u8>)> = Vec::new();
+    let mut deletion = None;
     for _ in 0..rng.random_range(0..6) {
         let key = draw_key(rng);
         let value = vec![rng.random::<u8>(); [0, 1, 300][rng.random_range(0..3)]];
         ours.put(&key, &value);
-        theirs.success.push(request::op(Request::RequestPut(request::put(key, value))));
+        puts.retain(|(earlier, _)| *earlier != key);
+        puts.push((key, value));
     }
     if rng.random_bool(0.2) {
         let key = draw_key(rng);
@@ -110,9 +113,12 @@ async fn compare_transaction(db: &Database, etcd: &mut Client, rng: &mut ChaCha8
         } else {
             ours.delete_range(&key..&end)
         };
+        puts.retain(|(put, _)| *put != key && !(&key..&end).contains(&put));
         let delete = pb::DeleteRangeRequest { key: key.into(), range_end: end.into(), prev_kv: false };
-        theirs.success.push(request::op(Request::RequestDeleteRange(delete)));
+        deletion = Some(Request::RequestDeleteRange(delete));
     }
+    let puts = puts.into_iter().map(|(key, value)| Request::RequestPut(request::put(key, value)));
+    theirs.success.extend(puts.chain(deletion).map(request::op));
     let expected = match etcd.kv.txn(theirs.clone()).await.map(tonic::Response::into_inner) {
         Ok(response) if response.succeeded => Ok(response.header.expect("a header").revision),
         Ok(_) => Err(text_of(DatabaseError::ConditionFailed)),

@@ -46,8 +46,8 @@ impl<W, R: Clone> CommitQueue<W, R> {
         }
     }
 
-    pub(super) fn has_failed(&self) -> bool {
-        self.failure.get().is_some()
+    pub(super) fn failure(&self) -> Option<Error> {
+        self.failure.get().cloned()
     }
 
     /// Returns the result of `write`, after this thread or another one has called `commit` for its group.

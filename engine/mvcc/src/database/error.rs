@@ -34,9 +34,6 @@ pub enum DatabaseError {
     /// A put has an empty key.
     #[error("a key must not be empty")]
     EmptyKey,
-    /// A transaction puts this key twice, or both puts and deletes it.
-    #[error("the transaction changes the key \"{}\" twice", .0.escape_ascii())]
-    DuplicateKey(Vec<u8>),
     /// A key is larger than 64 KiB, or a transaction larger than 256 MiB.
     #[error("a key may have 64 KiB and a transaction 256 MiB: use a shorter key, or split the transaction")]
     TooLarge,

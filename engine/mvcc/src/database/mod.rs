@@ -72,6 +72,7 @@ pub struct Database {
     writer: Writer,
     queue: CommitQueue<Command, Applied>,
     signal: Arc<RevisionSignal>,
+    is_closed: bool,
 }
 
 impl Database {
@@ -103,7 +104,7 @@ impl Database {
         let queue = CommitQueue::new(&files.wal_dir);
         let (writer, reader) = Writer::start(files)?;
         let signal = Arc::new(RevisionSignal::new(reader.revision()?));
-        Ok(Database { reader, writer, queue, signal })
+        Ok(Database { reader, writer, queue, signal, is_closed: false })
     }
 
     /// Returns the current value of a key.
@@ -119,6 +120,16 @@ impl Database {
     /// Returns the current value of a key, with its revisions and its version.
     pub fn get_entry(&self, key: impl AsRef<[u8]>) -> Result<Option<Entry>> {
         snapshot::read_newest(&self.reader, key.as_ref(), Entry::from_kv)
+    }
+
+    /// Returns whether a key exists. It reads no value.
+    pub fn contains(&self, key: impl AsRef<[u8]>) -> Result<bool> {
+        self.snapshot().contains(key)
+    }
+
+    /// Returns the number of keys in a range, without visiting them.
+    pub fn count(&self, keys: impl Into<Keys>) -> Result<u64> {
+        self.snapshot().count(keys)
     }
 
     /// Iterates over a range such as `"a".."n"` or `..`, in byte order. Later writes do not affect the iterator.
@@ -152,7 +163,7 @@ impl Database {
     /// Applies all writes of a transaction in one revision, if all its conditions hold. Returns the revision after it.
     ///
     /// # Errors
-    /// [`DatabaseError::ConditionFailed`], [`DatabaseError::DiskFull`], or an error for an empty, duplicate or
+    /// [`DatabaseError::ConditionFailed`], [`DatabaseError::DiskFull`], or an error for an empty or
     /// oversized key. After [`DatabaseError::Storage`] the transaction may or may not be on disk, and all writes fail
     /// until the next open.
     pub fn commit(&self, transaction: &Transaction) -> Result<i64> {
@@ -241,6 +252,25 @@ impl Database {
         Database::open(dir)
     }
 
+    /// Does what dropping the database does, and reports whether its last checkpoint has failed.
+    ///
+    /// # Errors
+    /// [`DatabaseError::Storage`]. No acknowledged write is lost then: the next open reads it from the WAL.
+    pub fn close(mut self) -> Result<()> {
+        self.finish()
+    }
+
+    fn finish(&mut self) -> Result<()> {
+        if std::mem::replace(&mut self.is_closed, true) {
+            return Ok(());
+        }
+        self.signal.close();
+        if let Some(failure) = self.queue.failure() {
+            return Err(failure.into());
+        }
+        Ok(self.writer.close()?)
+    }
+
     fn submit(&self, command: Command) -> Result<Applied> {
         self.queue.submit(command, |group| {
             let results = self.writer.commit(group)?;
@@ -253,11 +283,8 @@ impl Database {
 /// Finishes the background work, so that the next open has nothing to replay. Durability does not depend on it.
 impl Drop for Database {
     fn drop(&mut self) {
-        self.signal.close();
-        if !self.queue.has_failed() {
-            // The log has every write, and the next open repeats the rest.
-            self.writer.close().ok();
-        }
+        // The log has every write, and the next open repeats the rest.
+        self.finish().ok();
     }
 }
 

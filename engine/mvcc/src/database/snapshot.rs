@@ -1,11 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Reads of one key, at a held revision or at the newest one.
+//! Reads at a held revision or at the newest one.
 //!
 //! Owns      the hold on the revision.
 //! Holds     a `Database` never breaks a hold, so a compaction makes no read of a snapshot fail.
 //! Never     keeps a view between two calls, so the pages of old checkpoints are reused.
 
 use std::fmt;
+use std::ops::Bound;
 
 use cairn_engine::{Db, View};
 
@@ -14,7 +15,7 @@ use super::entry::Entry;
 use super::error::{DatabaseError, Result};
 use super::keys::Keys;
 use crate::holds::RevisionHold;
-use crate::index::{ReaderView, cell_of, find, record_at, record_of};
+use crate::index::{ReaderView, cell_of, count, each_key, find, record_at, record_of};
 use crate::kv::{KvRef, pair_of};
 use crate::read::Reader;
 use crate::revision::Revision;
@@ -66,7 +67,32 @@ impl Snapshot {
 
     /// Returns the value of a key.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>> {
-        self.read(key.as_ref(), |kv| kv.value.to_vec())
+        self.get_with(key, <[u8]>::to_vec)
+    }
+
+    /// Passes the value of a key to `read`, without a copy.
+    pub fn get_with<T>(&self, key: impl AsRef<[u8]>, read: impl FnOnce(&[u8]) -> T) -> Result<Option<T>> {
+        self.read(key.as_ref(), |kv| read(kv.value))
+    }
+
+    /// Returns whether a key exists. It reads no value.
+    pub fn contains(&self, key: impl AsRef<[u8]>) -> Result<bool> {
+        Ok(find(&ReaderView::new(&self.db), key.as_ref(), Revision::end_of(self.revision()))?.is_some())
+    }
+
+    /// Returns the number of keys in a range. At a recent revision, it does not visit them.
+    pub fn count(&self, keys: impl Into<Keys>) -> Result<u64> {
+        let Some(keys) = keys.into().to_range() else { return Ok(0) };
+        let at = Revision::end_of(self.revision());
+        Ok(count(&ReaderView::new(&self.db), &keys, Bound::Included(&keys.key), at)?.unsigned_abs())
+    }
+
+    /// Passes each key of a range to `see`, in byte order, until it returns false. It reads no value.
+    pub fn scan_keys(&self, keys: impl Into<Keys>, mut see: impl FnMut(&[u8]) -> bool) -> Result<()> {
+        let Some(keys) = keys.into().to_range() else { return Ok(()) };
+        let bounds = (Bound::Included(&keys.key[..]), keys.upper());
+        let at = Revision::end_of(self.revision());
+        Ok(each_key(&ReaderView::new(&self.db), bounds, at, |key, _| Ok(see(key)))?)
     }
 
     /// Returns the value of a key, with its revisions and its version.

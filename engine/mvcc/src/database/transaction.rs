@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Transactions as an application builds them.
 //!
-//! Owns      their limits, and etcd's rule that a key is changed only once in a revision.
+//! Owns      their limits, and the choice of the last write to each key, because a revision changes a key only once.
 
 use std::fmt;
 
@@ -18,7 +18,7 @@ const TRANSACTION_BYTES_MAX: usize = 256 << 20;
 
 /// Writes that [`Database::commit`](crate::Database::commit) applies together, if all conditions hold.
 ///
-/// A transaction may change each key only once. To update keys safely, read them, require that they have not changed
+/// If several writes concern one key, the last one wins. To update keys safely, read them, require that they have not changed
 /// since, and retry if they have:
 ///
 /// ```
@@ -78,15 +78,46 @@ impl Transaction {
     }
 
     pub(super) fn to_command(&self) -> Result<Command> {
-        if self.writes.bytes() > TRANSACTION_BYTES_MAX {
-            return Err(DatabaseError::TooLarge);
+        let mut command = within_limit(&self.writes)?;
+        if has_repeated_key(writes_of(&command))? {
+            command = within_limit(&last_writes(writes_of(&command)))?;
         }
-        let mut command = self.writes.to_command();
         let Request::Txn(txn) = &mut command.request else { unreachable!("writes make a transaction") };
-        validate(&txn.success)?;
         txn.compares.clone_from(&self.compares);
         Ok(command)
     }
+}
+
+fn within_limit(writes: &EncodedWrites) -> Result<Command> {
+    (writes.bytes() <= TRANSACTION_BYTES_MAX).then(|| writes.to_command()).ok_or(DatabaseError::TooLarge)
+}
+
+fn writes_of(command: &Command) -> &[Op] {
+    let Request::Txn(txn) = &command.request else { unreachable!("writes make a transaction") };
+    &txn.success
+}
+
+/// Returns the same writes without the parts that a later one overrides.
+fn last_writes(writes: &[Op]) -> EncodedWrites {
+    let mut written_later = KeySet::default();
+    let mut kept = Vec::new();
+    for write in writes.iter().rev() {
+        let (keys, value) = match write {
+            Op::Put(op) => (KeyRange { key: op.key.clone(), end: RangeEnd::Single }, op.value.as_ref()),
+            Op::Delete(op) => (op.keys.clone(), None),
+            Op::Range(_) | Op::Txn(_) => unreachable!("a transaction has only puts and deletes"),
+        };
+        kept.extend(written_later.gaps(&keys).into_iter().rev().map(|keys| (keys, value)));
+        written_later.add(&keys);
+    }
+    let mut encoded = EncodedWrites::default();
+    for (keys, value) in kept.iter().rev() {
+        match value {
+            Some(value) => encoded.put(&keys.key, value),
+            None => encoded.delete(keys),
+        }
+    }
+    encoded
 }
 
 impl fmt::Debug for Transaction {
@@ -95,7 +126,8 @@ impl fmt::Debug for Transaction {
     }
 }
 
-fn validate(writes: &[Op]) -> Result<()> {
+/// Returns whether a key is put twice, or both put and deleted. Fails for a key that no put may have.
+fn has_repeated_key(writes: &[Op]) -> Result<bool> {
     let mut put = Vec::with_capacity(writes.len());
     let mut deleted = KeySet::default();
     for write in writes {
@@ -108,11 +140,7 @@ fn validate(writes: &[Op]) -> Result<()> {
         }
     }
     put.sort_unstable();
-    let repeated = put.windows(2).find(|pair| pair[0] == pair[1]).map(|pair| &pair[0]);
-    match repeated.or_else(|| put.iter().find(|key| deleted.contains(key))) {
-        Some(key) => Err(DatabaseError::DuplicateKey(key.to_vec())),
-        None => Ok(()),
-    }
+    Ok(put.windows(2).any(|pair| pair[0] == pair[1]) || put.iter().any(|key| deleted.contains(key)))
 }
 
 /// A condition on one key in a [`Transaction`].

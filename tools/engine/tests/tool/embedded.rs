@@ -301,3 +301,29 @@ fn a_copy_that_has_lost_the_end_of_its_log_opens_only_after_a_cut() {
     run(dir, "surgery cut-wal store cut --i-accept-data-loss").with(0);
     assert_eq!(Database::open(dir.join("cut")).expect("it opens").range(..).count(), 1);
 }
+
+#[test]
+fn no_command_reads_a_store_of_small_pairs_many_times_over() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let db = Database::open(&dir).expect("it opens");
+    let mut puts = Transaction::new();
+    for n in 0..20_000_u64 {
+        puts.put(format!("{:016x}", n.wrapping_mul(0x9e37_79b9_7f4a_7c15)), format!("{n:016}"));
+    }
+    db.commit(&puts).expect("it commits");
+    db.close().expect("it closes");
+    let store_bytes = dir.path().join("engine.db").metadata().expect("it exists").len();
+    for command in ["dump", "stats", "export", "check --deep"] {
+        // The kernel adds the bytes that a child has read to those of its parent.
+        let script = format!(r#""$0" {command} "$1" >/dev/null && sed -n 's/^rchar: //p' /proc/$$/io"#);
+        let mut shell = std::process::Command::new("sh");
+        let output = shell
+            .args(["-c", &script, env!("CARGO_BIN_EXE_engine")])
+            .arg(dir.path())
+            .output()
+            .expect("it runs");
+        let read_bytes: u64 = String::from_utf8_lossy(&output.stdout).trim().parse().expect("a number");
+        println!("{command} reads {read_bytes} bytes of {store_bytes}");
+        assert!(read_bytes <= 5 * store_bytes, "{command} reads {read_bytes} bytes of {store_bytes}");
+    }
+}

@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What the calls promise beyond etcd's data model.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fs;
 use std::time::Duration;
 
 use cairn_engine::embedded::{EmbeddedKind, RevisionStore, StoreFiles};
 use cairn_engine::sim::{SimVfs, SplitMix};
-use cairn_mvcc::{Condition, Database, DatabaseError, Keys, Transaction};
+use cairn_mvcc::{Condition, Database, DatabaseError, Entry, Keys, Transaction};
 
 use super::{all, number, open};
 
@@ -79,8 +79,6 @@ fn a_refused_transaction_changes_nothing_and_the_next_one_works() -> TestResult 
     let db = open(&SimVfs::new());
     let refusal = |transaction: &mut Transaction| format!("{:?}", db.commit(transaction.put("a", "")));
     assert_eq!(refusal(Transaction::new().put("", "v")), "Err(EmptyKey)");
-    assert_eq!(refusal(Transaction::new().put("a", "v")), "Err(DuplicateKey([97]))");
-    assert_eq!(refusal(Transaction::new().delete_range(..)), "Err(DuplicateKey([97]))");
     assert_eq!(refusal(Transaction::new().put([1; 65_537], "")), "Err(TooLarge)");
     assert_eq!(refusal(Transaction::new().when(Condition::value_is("a", ""))), "Err(ConditionFailed)");
     assert_eq!(db.put([1; 65_536], "")?, 2);
@@ -233,4 +231,84 @@ fn a_close_gives_back_the_space_that_was_prepared_for_further_writes() -> TestRe
 fn a_process_has_addresses_for_thousands_of_databases() {
     const ADDRESS_BYTES: u64 = 128 << 40;
     assert!(4096 * Database::default_options().map_reserve < ADDRESS_BYTES);
+}
+
+/// Real files have a map, so repeated reads go through the directories of the leaves.
+#[test]
+fn seeded_transactions_with_repeated_keys_read_as_a_map_does_at_each_kept_revision() -> TestResult {
+    const KEYS: u64 = 3000;
+    for seed in 0..3 {
+        println!("seed {seed}");
+        let mut rng = SplitMix::new(seed);
+        let dir = tempfile::tempdir()?;
+        let mut db = Database::open(&dir)?;
+        let mut model = BTreeMap::new();
+        let mut kept = Vec::new();
+        for round in 0..6 {
+            for _ in 0..12 {
+                let mut transaction = Transaction::new();
+                for _ in 0..[1, 3, 700][rng.below(3) as usize] {
+                    let key = rng.below(KEYS);
+                    if rng.below(400) == 0 {
+                        let keys = key.to_be_bytes()..(key + rng.below(KEYS / 2)).to_be_bytes();
+                        model
+                            .retain(|key: &Vec<u8>, _| !(&keys.start[..]..&keys.end[..]).contains(&&key[..]));
+                        transaction.delete_range(keys);
+                    } else if rng.below(8) == 0 {
+                        model.remove(&key.to_be_bytes()[..]);
+                        transaction.delete(key.to_be_bytes());
+                    } else {
+                        let bytes = if rng.below(2000) == 0 { 20_000 } else { rng.below(40) };
+                        let value = Vec::from_iter((0..bytes).map(|_| rng.below(256) as u8));
+                        transaction.put(key.to_be_bytes(), &value);
+                        model.insert(key.to_be_bytes().to_vec(), value);
+                    }
+                }
+                db.commit(&transaction)?;
+            }
+            kept.push((db.revision(), model.clone()));
+            if round == 3 {
+                kept.drain(..2);
+                db.compact(kept[0].0)?;
+            }
+            if round % 2 == 1 {
+                db.close()?;
+                db = Database::open(&dir)?;
+            }
+            for (revision, model) in &kept {
+                let snapshot = db.snapshot_at(*revision)?;
+                let pair = |entry: Entry| (entry.key().to_vec(), entry.value().to_vec());
+                assert!(all(snapshot.range(..)).into_iter().map(pair).eq(model.clone()));
+                assert!(
+                    all(snapshot.range(..).rev()).into_iter().map(pair).eq(model.clone().into_iter().rev())
+                );
+                let mut keys = Vec::new();
+                snapshot.scan_keys(.., |key| {
+                    keys.push(key.to_vec());
+                    true
+                })?;
+                assert!(keys.iter().eq(model.keys()));
+                for key in (0..100).map(|_| rng.below(KEYS).to_be_bytes().to_vec()) {
+                    assert_eq!(snapshot.get(&key)?.as_ref(), model.get(&key));
+                    assert_eq!(snapshot.contains(&key)?, model.contains_key(&key));
+                    assert_eq!(snapshot.count(&key..)?, model.range(key.clone()..).count() as u64);
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn a_prefix_is_replaced_in_one_revision_and_a_watcher_sees_each_key_once() -> TestResult {
+    let db = open(&SimVfs::new());
+    db.commit(Transaction::new().put("p/gone", "old").put("p/kept", "old"))?;
+    let mut watcher = db.watch(..);
+    db.commit(
+        Transaction::new().delete_range(Keys::prefix("p/")).put("p/kept", "first").put("p/kept", "new"),
+    )?;
+    let changes = format!("{:?}", watcher.next().expect("a revision")?);
+    assert_eq!(changes, r#"["p/gone" deleted at revision 3, "p/kept" = "new" at revision 3]"#);
+    assert_eq!((db.count(..)?, db.contains("p/gone")?), (1, false));
+    Ok(())
 }
