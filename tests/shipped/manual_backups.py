@@ -2,10 +2,9 @@
 """The manual's procedures that make a backup and restore it. The last argument is SeaweedFS."""
 
 import re
-import time
 
 from bucket import TARGET, start_bucket
-from clusters import HEALTHY_BUT_OPEN, bare_machines, flags_of, is_healthy, join, revision, secure_cluster, token_in
+from clusters import bare_machines, is_healthy, join, revision, secure_cluster, token_in
 from hosts import OWN_ADDRESS
 from reader import MORE, Shell, destroy, machines
 from typist import Fill, section
