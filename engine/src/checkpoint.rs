@@ -161,9 +161,9 @@ impl Checkpoint {
     }
 
     /// Keeps the nodes that lookups read from now on.
-    pub(crate) fn cache_lookups(&self) {
+    pub(crate) fn cache_lookups(&self, bytes_max: usize) {
         assert!(self.source.map().is_none(), "a map has the page cache");
-        self.lookup_cache.get_or_init(LookupCache::default);
+        self.lookup_cache.get_or_init(|| LookupCache::new(bytes_max));
     }
 
     pub(crate) fn weight(&self, tree_index: usize, lo: Bound<&[u8]>, hi: Bound<&[u8]>) -> Result<u64> {

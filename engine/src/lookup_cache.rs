@@ -14,17 +14,14 @@ use crate::error::Result;
 use crate::page::{PageBuf, PageId, PageSource};
 use crate::treefile::FileSource;
 
-const CACHED_BYTES_MAX: usize = 512 << 20;
 /// A longer extent is a blob, which only one key needs.
 const LEAF_PAGES_MAX: u32 = 8;
 
-#[derive(Default)]
 pub(crate) struct LookupCache(Mutex<CachedExtents>);
 
-#[derive(Default)]
 struct CachedExtents {
     by_place: HashMap<(PageId, u32), PageBuf>,
-    bytes: usize,
+    free_bytes: usize,
 }
 
 pub(crate) struct CachingSource<'a> {
@@ -33,6 +30,10 @@ pub(crate) struct CachingSource<'a> {
 }
 
 impl LookupCache {
+    pub(crate) fn new(bytes_max: usize) -> LookupCache {
+        LookupCache(Mutex::new(CachedExtents { by_place: HashMap::new(), free_bytes: bytes_max }))
+    }
+
     pub(crate) fn over<'a>(&'a self, source: &'a FileSource) -> CachingSource<'a> {
         CachingSource { cache: self, source }
     }
@@ -45,8 +46,8 @@ impl PageSource for CachingSource<'_> {
             return Ok(extent.clone());
         }
         let extent = self.source.extent(first, npages)?;
-        if npages <= LEAF_PAGES_MAX && cached.bytes + extent.len() <= CACHED_BYTES_MAX {
-            cached.bytes += extent.len();
+        if npages <= LEAF_PAGES_MAX && extent.len() <= cached.free_bytes {
+            cached.free_bytes -= extent.len();
             cached.by_place.insert((first, npages), extent.clone());
         }
         Ok(extent)

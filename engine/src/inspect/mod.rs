@@ -238,9 +238,9 @@ impl Store {
         }
     }
 
-    /// Keeps up to 512 MiB of the nodes that lookups read, for a caller that looks up many keys.
-    pub fn cache_lookups(&self) {
-        self.checkpoint.cache_lookups();
+    /// Keeps up to `bytes_max` of the nodes that lookups read, for a caller that looks up many keys.
+    pub fn cache_lookups(&self, bytes_max: usize) {
+        self.checkpoint.cache_lookups(bytes_max);
     }
 
     /// Returns the checkpoint as a normal view.

@@ -16,7 +16,7 @@ use serde::Serialize;
 
 use super::PAGE;
 use super::damage::{self, DamageReport};
-use super::follow::MemberContents;
+use super::follow::{MemberContents, cache_lookups};
 use super::log::{self, LogReport};
 use crate::bytes::percent;
 use crate::cli;
@@ -274,7 +274,7 @@ fn walk(
 }
 
 fn check_content(store: &Store, findings: &mut Findings) -> Result<ContentReport, Error> {
-    store.cache_lookups();
+    cache_lookups(store);
     let stored = InspectedStore::new(store.view())?;
     let entries: u64 = store.slot().roots.iter().map(|(_, root)| root.entries).sum();
     let mut progress = Progress::new("comparing the trees", ProgressUnit::Things("entries"), entries);

@@ -34,6 +34,15 @@ use cairn_cli::progress::{Progress, ProgressUnit};
 
 /// The command fails if a step is overtaken this often without any progress.
 const IDLE_MAX: u32 = 20;
+const CACHE_BYTES_MAX: usize = 512 << 20;
+/// The command may run in the container of the member, and share its memory limit.
+const CACHE_BYTES_BESIDE_MEMBER_MAX: usize = 32 << 20;
+
+/// Prepares a store for a walk that looks up a record for each key.
+pub(super) fn cache_lookups(store: &Store) {
+    let is_beside_member = store.path().parent().is_some_and(copy::is_running);
+    store.cache_lookups(if is_beside_member { CACHE_BYTES_BESIDE_MEMBER_MAX } else { CACHE_BYTES_MAX });
+}
 
 /// Why a step ended early.
 pub(crate) enum StepError {
@@ -212,6 +221,7 @@ impl MemberContents {
     fn switch_to(&mut self, copy: PrivateCopy) -> Outcome<&Store> {
         self.opened = None;
         let (store, part) = copy.fill(&self.paths, self.with_log)?;
+        store.cache_lookups(CACHE_BYTES_BESIDE_MEMBER_MAX);
         let stored = match part {
             Some(part) => self.apply(&store, part)?,
             None => InspectedStore::new(store.view())?,
@@ -255,7 +265,7 @@ impl MemberContents {
 
     fn open_newest(&mut self) -> Result<OpenStore, StepError> {
         let store = Store::open(&self.paths.vfs, &self.paths.store, SCHEMA)?;
-        store.cache_lookups();
+        cache_lookups(&store);
         if !self.with_log && skipped_index(&store).is_some() {
             eprintln!(
                 "engine: warning: the newest checkpoint is damaged, so this shows an older one: run engine check"
