@@ -19,11 +19,12 @@ use super::read::{Node, ValueRef};
 use crate::error::Result;
 use crate::format::DecodeError;
 use crate::page::{NodePtr, PageSource, TreeRoot};
+use crate::recheck::rechecking;
 use crate::schema::AppendKey;
 
-/// This many branches take about 6 MiB, and lead to about 4 GiB of leaves.
+/// This many branches take about 14 MiB, and lead to about 4 GiB of leaves.
 const BRANCHES_MAX: usize = 256;
-/// The directories take 16 MiB with this many entries.
+/// The directories of a tree take 16 MiB with this many entries.
 const DIRECTORY_ENTRIES_MAX: usize = 2 << 20;
 /// Each checkpoint begins without directories, and making one costs about as much as this many reads of a full leaf.
 const READS_BEFORE_DIRECTORY: u8 = 8;
@@ -91,14 +92,17 @@ impl LeafAt<'_> {
         ctx: &TreeContext,
         key: &[u8],
     ) -> Result<Option<ValueRef>> {
-        let leaf = Node::open(src, ctx, self.ptr, 0, self.parent_birth)?;
+        let open = || Node::open(src, ctx, self.ptr, 0, self.parent_birth);
         let CachedLeaf { reads, directory } = &self.branch.leaves[self.index];
-        if directory.get().is_none() && reads.fetch_add(1, Ordering::Relaxed) >= READS_BEFORE_DIRECTORY {
-            directory.get_or_init(|| {
-                let entries =
-                    self.directory_entries.fetch_add(leaf.count(), Ordering::Relaxed) + leaf.count();
-                (entries <= DIRECTORY_ENTRIES_MAX).then(|| LeafDirectory::of(&leaf))?
-            });
+        let is_due = directory.get().is_none()
+            && self.directory_entries.load(Ordering::Relaxed) < DIRECTORY_ENTRIES_MAX
+            && reads.fetch_add(1, Ordering::Relaxed) >= READS_BEFORE_DIRECTORY;
+        // A directory outlasts the pages that it is made from, so it must not rely on an old check of them.
+        let leaf = if is_due { rechecking(open)? } else { open()? };
+        if is_due {
+            let count =
+                |_: &LeafDirectory| _ = self.directory_entries.fetch_add(leaf.count(), Ordering::Relaxed);
+            directory.get_or_init(|| LeafDirectory::of(&leaf).inspect(count));
         }
         match leaf.search(src, ctx, key, 0)? {
             Ok(index) => leaf.into_value(src, ctx, index).map(Some),

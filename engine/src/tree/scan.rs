@@ -9,7 +9,7 @@ use std::ops::{Bound, Range};
 use super::TreeContext;
 use super::read::{Node, open_root};
 use crate::error::Result;
-use crate::page::{PageSource, TreeRoot};
+use crate::page::{NodePtr, PageSource, TreeRoot};
 
 /// The lower and the upper bound of some keys.
 pub type Bounds<'k> = (Bound<&'k [u8]>, Bound<&'k [u8]>);
@@ -61,14 +61,20 @@ impl<S: PageSource, F: FnMut(&[u8], &[u8]) -> Result<bool>> LeafScan<'_, S, F> {
         let first = child_at(low, 0)?;
         let last = child_at(high, node.count() - 1)?;
         let mut children = self.in_order(first..last + 1);
+        let skips = self.mode.skips_weightless_until.is_some();
+        let is_wanted = |ptr: NodePtr| !skips || ptr.weight > 0;
         let mut opened = 0;
         while let Some(index) = children.next() {
             let ptr = node.child(ctx, index)?;
-            if ptr.weight == 0 && self.mode.skips_weightless_until.is_some() {
+            if !is_wanted(ptr) {
                 continue;
             }
             if opened > 0 {
-                node.read_children_ahead(src, ctx, std::iter::once(index).chain(children.clone()), opened);
+                let later = children
+                    .clone()
+                    .take(opened)
+                    .filter(|later| node.child(ctx, *later).is_ok_and(is_wanted));
+                node.read_children_ahead(src, ctx, std::iter::once(index).chain(later), opened);
             }
             opened += 1;
             let child = Node::open(src, ctx, &ptr, below, node.birth())?;

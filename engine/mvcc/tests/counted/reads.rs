@@ -67,8 +67,8 @@ fn a_get_opens_a_path_and_a_leaf_sums_few_pages_once_and_allocates_little() {
     show("get, again", &warm);
     assert!(cold.extents <= 3.1 && warm.extents <= 3.0, "a path in the index, and the leaf of the record");
     assert!(cold.pages <= 2.5, "{} pages summed for one get", cold.pages);
-    assert!(warm.pages == 0.0, "nothing is summed twice");
     // A few of the reads make the directory of their leaf.
+    assert!(warm.pages <= 0.05, "nothing else is summed twice");
     assert!(warm.allocations <= 6.05, "{} allocations for one get", warm.allocations);
 }
 
@@ -85,7 +85,7 @@ fn a_page_and_a_count_cost_what_they_give_and_a_descent() {
     cost(&db, READS, page);
     let pages = cost(&db, READS, page);
     show("page of 100", &pages);
-    assert!(pages.pages == 0.0 && pages.extents <= 110.0, "{} extents", pages.extents);
+    assert!(pages.pages <= 0.05 && pages.extents <= 110.0, "{} extents", pages.extents);
     assert!(pages.allocations <= 25.0, "{} allocations", pages.allocations);
     let count = |n: u64| {
         let from = scatter(n) % KEYS;
