@@ -80,11 +80,14 @@ def a_repeated_restore_of_an_early_point_has_its_keys_and_the_newest_trust() -> 
     restored.kill()
 
 
-def a_snapshot_from_before_a_rotation_lists_the_certificates_that_work_as_valid() -> None:
+def a_snapshot_from_before_a_rotation_asks_for_the_renewal_of_the_keys_that_it_lacks() -> None:
     sh(f"rm -r {first.dir}/data/*")
-    first.init("--from unrotated.db")
-    assert can_read("app.certs", first)
+    says(first.init_line("--from unrotated.db"), "Renew each client's certificate")
+    # Under 0.4.0, the rotation would have given the key of the snapshot a certificate that works.
     assert [line.split()[-1] for line in first.at("certificate list").splitlines() if "user app" in line] == ["valid"]
+    assert not can_read("app.certs", first)
+    first.at("user add app --with-certificate")
+    assert can_read("app.certs", first) and not can_read("first-app.certs", first)
     first.kill()
 
 
@@ -441,7 +444,7 @@ first.kill()
 a_dropped_or_unrelated_ca_is_refused()
 a_repeated_restore_of_an_early_point_has_its_keys_and_the_newest_trust()
 a_copy_has_its_own_ca_and_name()
-a_snapshot_from_before_a_rotation_lists_the_certificates_that_work_as_valid()
+a_snapshot_from_before_a_rotation_asks_for_the_renewal_of_the_keys_that_it_lacks()
 a_second_restore_of_a_snapshot_reuses_no_revision()
 two_restores_of_one_member_are_two_clusters()
 the_operator_chooses_between_the_users_of_a_snapshot_and_those_of_the_old_store()

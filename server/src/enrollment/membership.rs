@@ -111,8 +111,8 @@ impl MemberPki {
     }
 
     /// A restore may end before the rotation that has led to `later`. Before 0.5.0 a renewal kept its key, so any
-    /// user may hold a certificate of `later` that works.
-    /// The list of certificates, and the next rotation, must count on that.
+    /// user may hold a certificate of `later` that works. The list of certificates, and the next rotation, must count
+    /// on that.
     async fn assume_renewals(&self, recorded: &AuthorityRecord, later: &Authority) -> Result<(), RpcError> {
         let mut keys = self.member.registry().keys.clone();
         keys.retain(|_, key| key.is_of_client() && !recorded.dropped.contains(&key.authority));

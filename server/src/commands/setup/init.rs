@@ -189,7 +189,8 @@ impl Founder<'_> {
             CaChoice::Saved(_) | CaChoice::Local(Lineage::Same) => {}
             CaChoice::Local(Lineage::Later) => eprintln!(
                 "Warning: this CA is newer than the source, so the source may lack later certificates and\n\
-                 revocations. Check `cairnctl certificate list`."
+                 revocations. Check `cairnctl certificate list`. Renew each client's certificate that is\n\
+                 refused, even if it is listed as valid: the rotation has given the client another key."
             ),
             _ => eprintln!("It is not the CA of the source, so each client needs new certificates."),
         }
