@@ -224,8 +224,9 @@ def restored_keys(cluster: Cluster, prefix: str) -> set[str]:
 def found(cluster: Cluster, host: Host, flags: str, between: Callable[[], None] = lambda: None) -> str:
     """Types `cairn init` with a slip, and returns all that it printed."""
     status, said = cluster.type(host, f"cairn init {flags}", between)
-    # With these flags, the command may refuse to run again if the interruption came after its work was done.
-    assert status == 0 or "--copy" in flags or "--replace" in flags, said
+    # The command may refuse to run again if the interruption came after its work was done.
+    had_finished = "is a voter at" in said and "the cluster of this machine still runs" in said
+    assert status == 0 or had_finished or "--copy" in flags or "--replace" in flags, said
     return said
 
 
