@@ -227,7 +227,9 @@ def a_used_ca_founds_no_empty_cluster_and_a_new_copy_keeps_its_revocations() -> 
     read = f"cairnctl {files} --endpoints={staging.address}:2379 get k"
     sh(read)
     keys = json.loads(staging.at("certificate list --json"))["keys"]
-    staging.at(f"certificate revoke {next(key['id'] for key in keys if key['name'] == 'shared')}")
+    # The list also has the key that the source's CA has signed, which this one has replaced.
+    (current,) = (key["id"] for key in keys if key["name"] == "shared" and not key.get("successor_id"))
+    staging.at(f"certificate revoke {current}")
     give_up_store(staging)
     staging.init("--from copied.db --copy")
     says(read, "revoked", 1)
