@@ -146,7 +146,8 @@ impl Checkpoint {
         tree_index: usize,
         key: &[u8],
     ) -> Result<Option<ValueRef>> {
-        let (ctx, root) = (&self.ctxs[tree_index], &self.roots[tree_index]);
+        let ctx = &self.ctxs[tree_index];
+        let root = &self.roots[tree_index];
         let Some(leaf) = leaf else {
             return match self.lookup_cache.get() {
                 Some(cache) => tree::get(&cache.over(&self.source), ctx, root, key),

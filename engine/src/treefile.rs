@@ -402,8 +402,10 @@ impl FileSource {
     #[inline]
     pub(crate) fn verified_bytes(&self, first: PageId, part: Range<usize>) -> Option<PageBuf> {
         let mut pages = part.start / PAGE_BYTES..part.end.div_ceil(PAGE_BYTES);
-        let is_usable = !part.is_empty() && pages.all(|page| self.is_verified(first.plus(page as u64)));
-        let map = self.map.as_ref().filter(|_| is_usable)?;
+        if part.is_empty() || !pages.all(|page| self.is_verified(first.plus(page as u64))) {
+            return None;
+        }
+        let map = self.map.as_ref()?;
         Some(map.slice(first.byte_offset() + part.start as u64, part.len()).into())
     }
 

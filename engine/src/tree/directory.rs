@@ -29,8 +29,13 @@ impl LeafDirectory {
     /// Returns `None` if an entry does not fit a word, or cannot be read. A read through the leaf reports that.
     #[cold]
     pub(super) fn of(leaf: &Node) -> Option<LeafDirectory> {
-        let (layout, bytes) = (leaf.layout(), leaf.extent().bytes());
-        let (prefix, keys) = (layout.prefix(bytes).ok()?, layout.keys(bytes).ok()?);
+        let layout = leaf.layout();
+        if layout.has_blobs() {
+            return None;
+        }
+        let bytes = leaf.extent().bytes();
+        let prefix = layout.prefix(bytes).ok()?;
+        let keys = layout.keys(bytes).ok()?;
         let key_at = |index| {
             let suffix = keys.get(index).ok()?.suffix;
             let mut key = AppendKey::default();
@@ -39,7 +44,7 @@ impl LeafDirectory {
             (rest.len() == suffix.len()).then(|| rest.copy_from_slice(suffix))?;
             Some(u128::from_be_bytes(key))
         };
-        let first_half = (key_at(0).filter(|_| !layout.has_blobs())? >> 64) as u64;
+        let first_half = (key_at(0)? >> 64) as u64;
         let word_at = |index| {
             let end = u16::try_from(layout.value_span(bytes, index).ok()?.end).ok()?;
             Some(packed(key_at(index)?, first_half)? << END_BITS | u64::from(end))
@@ -89,6 +94,7 @@ impl LeafDirectory {
 
 #[inline]
 fn packed(key: u128, first_half: u64) -> Option<u64> {
-    let (high, low) = (((key >> 64) as u64).checked_sub(first_half)?, key as u64);
+    let high = ((key >> 64) as u64).checked_sub(first_half)?;
+    let low = key as u64;
     ((high | low) >> HALF_BITS == 0).then_some(high << HALF_BITS | low)
 }

@@ -46,7 +46,8 @@ struct LeafScan<'a, S, F> {
 
 impl<S: PageSource, F: FnMut(&[u8], &[u8]) -> Result<bool>> LeafScan<'_, S, F> {
     fn in_order(&self, indexes: Range<usize>) -> impl Iterator<Item = usize> + Clone + use<S, F> {
-        let (is_backward, mirror) = (self.mode.is_backward, indexes.start + indexes.end);
+        let is_backward = self.mode.is_backward;
+        let mirror = indexes.start + indexes.end;
         indexes.map(move |index| if is_backward { mirror - 1 - index } else { index })
     }
 

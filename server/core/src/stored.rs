@@ -93,7 +93,8 @@ impl StoreSummary {
     /// The outer error is the engine's, after which the reader of a running member may try again.
     fn of_view(view: View) -> cairn_engine::Result<Result<StoreSummary, FatalError>> {
         let store = InspectedStore::new(view)?;
-        let (meta, auth) = (store.small_scan(SmallTree::Meta)?, store.small_scan(SmallTree::Auth)?);
+        let meta = store.small_scan(SmallTree::Meta)?;
+        let auth = store.small_scan(SmallTree::Auth)?;
         let id = meta.iter().find(|(key, _)| key == CLUSTER_ID).and_then(|(_, id)| id.first_chunk());
         Ok(stored_auth(auth).and_then(|auth| {
             Ok(StoreSummary {
