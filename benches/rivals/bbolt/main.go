@@ -1,7 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// The worker of bbolt: runs one store, reads requests as lines from standard input, and times the work itself.
-// `../src/protocol.rs` defines the lines, and `../src/store.rs` the work.
+// bbolt's worker. It mirrors `../src/replay.rs`, which has the protocol.
+//
+// Owns      bbolt's settings, the clock, and the validation of what is read.
+// Holds     a wrong or missing value ends the process with an error.
+// Never     chooses an operation, or turns a sync off.
+
 package main
 
 import (
@@ -9,274 +13,285 @@ import (
 	"bytes"
 	"encoding/binary"
 	"fmt"
-	"math/bits"
+	"log"
 	"os"
 	"path/filepath"
-	"sort"
-	"strconv"
+	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
 	bolt "go.etcd.io/bbolt"
 )
 
-const poolBits = 20
+const settings = "bbolt 1.5.0, NoFreelistSync except when large, free list as a map, 10 GiB initial mmap, " +
+	"no statistics, Batch for concurrent writers (at most 1 ms of delay)"
+
+const (
+	stepBytes     = 16
+	idBytes       = 8
+	lengthAt      = 12
+	headerBytes   = 16
+	mapBytes      = 10 << 30
+	batchDelayMax = time.Millisecond
+)
+
+const (
+	opGet = iota
+	opScan
+	opIterate
+	opFirst
+	opDiscardHistory
+	opInsert
+	opUpdate
+	opReadModifyWrite
+	opDelete
+)
 
 var bucketName = []byte("key")
 
-// Random numbers, the same as in the other workers.
-type rng uint64
+type step []byte
 
-func (r *rng) next() uint64 {
-	*r += 0x9e3779b97f4a7c15
-	z := uint64(*r)
-	z = (z ^ z>>30) * 0xbf58476d1ce4e5b9
-	z = (z ^ z>>27) * 0x94d049bb133111eb
-	return z ^ z>>31
-}
+func (s step) id() uint64       { return binary.LittleEndian.Uint64(s) }
+func (s step) argument() uint32 { return binary.LittleEndian.Uint32(s[8:]) }
+func (s step) operation() byte  { return s[12] }
+func (s step) isTimed() bool    { return s[13] != 0 }
+func (s step) isStaged() bool   { return s[14] != 0 }
 
-func (r *rng) below(end uint64) uint64 {
-	high, _ := bits.Mul64(r.next(), end)
-	return high
-}
+// A pair whose value is nil is a deletion.
+type pair struct{ key, value []byte }
 
-type values struct {
-	pool  []byte
-	bytes int
-}
-
-func newValues(size int) *values {
-	r := rng(1)
-	pool := make([]byte, 0, 1<<poolBits+size+8)
-	for len(pool) < 1<<poolBits+size {
-		pool = binary.LittleEndian.AppendUint64(pool, r.next())
-	}
-	return &values{pool, size}
-}
-
-func (v *values) of(revision uint64) []byte {
-	at := revision * 0x9e3779b97f4a7c15 >> (64 - poolBits)
-	return v.pool[at : at+uint64(v.bytes)]
-}
-
-func (v *values) matches(revision uint64, value []byte) bool {
-	head := min(v.bytes, 8)
-	return len(value) == v.bytes && bytes.Equal(value[:head], v.of(revision)[:head])
-}
-
-func key(revision uint64) []byte {
-	key := make([]byte, 16)
-	binary.BigEndian.PutUint64(key, revision)
-	return key
-}
-
-type worker struct {
-	path   string
-	values *values
-	db     *bolt.DB
-}
-
-type took struct{ ns, p50, p99 int64 }
-
-func (t took) String() string { return fmt.Sprintf("took %d %d %d", t.ns, t.p50, t.p99) }
-
-func since(begin time.Time) took { return took{ns: time.Since(begin).Nanoseconds()} }
-
-func (w *worker) open(newest uint64) (fmt.Stringer, error) {
-	begin := time.Now()
-	options := &bolt.Options{NoFreelistSync: true, FreelistType: bolt.FreelistMapType}
-	db, err := bolt.Open(filepath.Join(w.path, "db"), 0o600, options)
-	if err != nil {
-		return nil, err
-	}
-	w.db = db
-	if newest > 0 {
-		if err := w.expect(newest); err != nil {
-			return nil, err
-		}
-		return since(begin), nil
-	}
-	err = db.Update(func(tx *bolt.Tx) error {
-		_, err := tx.CreateBucketIfNotExists(bucketName)
-		return err
-	})
-	return since(begin), err
-}
-
-func (w *worker) expect(revision uint64) error {
-	return w.db.View(func(tx *bolt.Tx) error {
-		value := tx.Bucket(bucketName).Get(key(revision))
-		if value == nil {
-			return fmt.Errorf("revision %d is missing", revision)
-		}
-		if !w.values.matches(revision, value) {
-			return fmt.Errorf("revision %d has another value", revision)
-		}
-		return nil
-	})
-}
-
-// Calls `one` for each revision, in batches. Each batch is a transaction that is durable when it ends.
-func (w *worker) inBatches(lo, hi, batch uint64, one func(*bolt.Bucket, uint64) error) (fmt.Stringer, error) {
-	var commits []int64
-	begin := time.Now()
-	last := begin
-	for first := lo; first < hi; first += batch {
-		err := w.db.Update(func(tx *bolt.Tx) error {
-			bucket := tx.Bucket(bucketName)
-			bucket.FillPercent = 0.9
-			for revision := first; revision < min(hi, first+batch); revision++ {
-				if err := one(bucket, revision); err != nil {
-					return err
-				}
-			}
-			return nil
-		})
-		if err != nil {
-			return nil, err
-		}
-		now := time.Now()
-		commits = append(commits, now.Sub(last).Nanoseconds())
-		last = now
-	}
-	t := since(begin)
-	sort.Slice(commits, func(i, j int) bool { return commits[i] < commits[j] })
-	part := func(percent int) int64 {
-		if len(commits) == 0 {
-			return 0
-		}
-		return commits[min(len(commits)*percent/100, len(commits)-1)]
-	}
-	t.p50, t.p99 = part(50), part(99)
-	return t, nil
-}
-
-func (w *worker) scan(see func(key, value []byte)) error {
-	return w.db.View(func(tx *bolt.Tx) error {
-		cursor := tx.Bucket(bucketName).Cursor()
-		for key, value := cursor.First(); key != nil; key, value = cursor.Next() {
-			see(key, value)
-		}
-		return nil
-	})
-}
-
-func (w *worker) timedScan(count uint64) (fmt.Stringer, error) {
-	begin := time.Now()
-	var seen, sum uint64
-	if err := w.scan(func(key, value []byte) { seen++; sum += uint64(value[0]) + uint64(key[7]) }); err != nil {
-		return nil, err
-	}
-	t := since(begin)
-	if seen != count || sum == 0 && count > 0 {
-		return nil, fmt.Errorf("a scan found %d entries where there are %d", seen, count)
-	}
-	var last, wrong uint64
-	err := w.scan(func(key, value []byte) {
-		at := binary.BigEndian.Uint64(key)
-		if at <= last || !w.values.matches(at, value) {
-			wrong++
-		}
-		last = at
-	})
-	if err == nil && wrong > 0 {
-		err = fmt.Errorf("a scan found %d wrong values", wrong)
-	}
-	return t, err
-}
-
-func (w *worker) read(lo, hi, count, seed uint64) (fmt.Stringer, error) {
-	r := rng(seed)
-	begin := time.Now()
-	for range count {
-		if err := w.expect(lo + r.below(hi-lo)); err != nil {
-			return nil, err
-		}
-	}
-	return since(begin), nil
-}
-
-type size struct{ data, log int64 }
-
-func (s size) String() string { return fmt.Sprintf("size %d %d", s.data, s.log) }
-
-func (w *worker) size() (fmt.Stringer, error) {
-	var stat syscall.Stat_t
-	if err := syscall.Stat(filepath.Join(w.path, "db"), &stat); err != nil {
-		return nil, err
-	}
-	return size{data: stat.Blocks * 512}, nil
-}
-
-func (w *worker) answer(line string) (fmt.Stringer, error) {
-	words := strings.Fields(line)
-	if len(words) == 0 {
-		return nil, fmt.Errorf("an empty request")
-	}
-	n := make([]uint64, 4)
-	for i, word := range words[1:] {
-		number, err := strconv.ParseUint(word, 10, 64)
-		if err != nil {
-			return nil, err
-		}
-		n[i] = number
-	}
-	switch words[0] {
-	case "open":
-		return w.open(n[0])
-	case "insert":
-		return w.inBatches(n[0], n[0]+n[1], n[2], func(bucket *bolt.Bucket, revision uint64) error {
-			return bucket.Put(key(revision), w.values.of(revision))
-		})
-	case "delete":
-		return w.inBatches(n[0], n[1], n[2], func(bucket *bolt.Bucket, revision uint64) error {
-			return bucket.Delete(key(revision))
-		})
-	case "settle":
-		return took{}, nil
-	case "scan":
-		return w.timedScan(n[0])
-	case "read":
-		return w.read(n[0], n[1], n[2], n[3])
-	case "size":
-		return w.size()
-	}
-	return nil, fmt.Errorf("no request %q", line)
+type replay struct {
+	db         *bolt.DB
+	bodies     []byte
+	stride     int
+	limitMs    int64
+	lastCPUNs  int64
+	isThorough bool
+	isOver     atomic.Bool
 }
 
 func main() {
-	if len(os.Args) == 2 && os.Args[1] == "keys-settings" {
-		fmt.Println(keysSettings)
+	if len(os.Args) == 2 && os.Args[1] == "settings" {
+		fmt.Println(settings)
 		return
 	}
-	if len(os.Args) == 3 && os.Args[1] == "keys-worker" {
-		serveKeys(os.Args[2])
+	require(len(os.Args) == 3, "started by the comparison, with: worker NAME")
+	serve(os.Args[2])
+}
+
+func cpuNs() int64 {
+	var usage syscall.Rusage
+	check(syscall.Getrusage(syscall.RUSAGE_SELF, &usage))
+	return usage.Utime.Nano() + usage.Stime.Nano()
+}
+
+func serve(dir string) {
+	var r replay
+	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
+		request, arguments, _ := strings.Cut(lines.Text(), " ")
+		switch request {
+		case "open":
+			var cacheBytes int
+			var isLarge bool
+			must(fmt.Sscan(arguments, &r.stride, &cacheBytes, &isLarge))
+			r.open(dir, isLarge)
+		case "run":
+			var threads int
+			must(fmt.Sscan(arguments, &threads, &r.limitMs, &r.isThorough))
+			r.run(threads)
+		case "close":
+			before := cpuNs()
+			check(r.db.Close())
+			r.lastCPUNs = cpuNs() - before
+		case "cpu":
+			fmt.Println(r.lastCPUNs)
+		default:
+			require(request == "compact", "unexpected request")
+		}
+		fmt.Println("ok")
+	}
+}
+
+func (r *replay) open(dir string, isLarge bool) {
+	r.bodies = must(os.ReadFile("bodies"))
+	r.db = must(bolt.Open(filepath.Join(dir, "db"), 0o600, &bolt.Options{
+		// Without a stored free list, an open reads the whole file.
+		NoFreelistSync:  !isLarge,
+		FreelistType:    bolt.FreelistMapType,
+		InitialMmapSize: mapBytes,
+		NoStatistics:    true,
+	}))
+	r.db.MaxBatchDelay = batchDelayMax
+	check(r.db.Update(func(tx *bolt.Tx) error {
+		_, err := tx.CreateBucketIfNotExists(bucketName)
+		return err
+	}))
+}
+
+func (r *replay) run(threads int) {
+	trace := must(os.ReadFile("trace"))
+	lists := slices.Collect(slices.Chunk(trace, len(trace)/threads))
+	// A batch starts as soon as all writers have joined it.
+	r.db.MaxBatchSize = 0
+	for _, steps := range lists {
+		for s := range slices.Chunk(step(steps), stepBytes) {
+			if s.operation() >= opInsert {
+				r.db.MaxBatchSize++
+				break
+			}
+		}
+	}
+	r.isOver.Store(false)
+	results := make([][]int64, threads)
+	var group sync.WaitGroup
+	before := cpuNs()
+	begin := time.Now()
+	for thread, steps := range lists {
+		group.Go(func() { results[thread] = r.runThread(steps, begin) })
+	}
+	group.Wait()
+	r.lastCPUNs = cpuNs() - before
+	for _, numbers := range results {
+		fmt.Println(strings.Trim(fmt.Sprint(numbers), "[]"))
+	}
+}
+
+func (r *replay) runThread(steps []byte, begin time.Time) []int64 {
+	var batch []pair
+	var latencies []int64
+	var done, rows int64
+	var start time.Duration
+	var key []byte
+	var reading *bolt.Tx
+	var bucket *bolt.Bucket
+	for s := range slices.Chunk(step(steps), stepBytes) {
+		if s.isTimed() {
+			start = time.Since(begin)
+		}
+		key = binary.BigEndian.AppendUint64(key[:0], s.id())
+		key = binary.BigEndian.AppendUint64(key, s.id()*0x9e3779b97f4a7c15)
+		switch s.operation() {
+		case opGet, opReadModifyWrite:
+			if reading == nil {
+				reading = must(r.db.Begin(false))
+				bucket = reading.Bucket(bucketName)
+			}
+			r.validate(key, bucket.Get(key))
+			if !s.isStaged() {
+				check(reading.Rollback())
+				reading = nil
+			}
+		case opScan, opIterate, opFirst:
+			rows += r.scan(key, s)
+		case opDelete:
+			batch = append(batch, pair{bytes.Clone(key), nil})
+		}
+		if s.operation() >= opInsert && s.operation() < opDelete {
+			batch = append(batch, pair{bytes.Clone(key), r.value(key, s.argument())})
+		}
+		if !s.isStaged() && len(batch) > 0 {
+			r.commit(batch)
+			batch = batch[:0]
+		}
+		done++
+		if s.isTimed() {
+			now := time.Since(begin)
+			latencies = append(latencies, (now - start).Nanoseconds())
+			if now.Milliseconds() >= r.limitMs || r.isOver.Load() {
+				break
+			}
+		}
+	}
+	r.isOver.Store(true)
+	return append([]int64{done, rows, time.Since(begin).Nanoseconds()}, latencies...)
+}
+
+func (r *replay) commit(batch []pair) {
+	update := r.db.Update
+	if r.db.MaxBatchSize > 1 {
+		update = r.db.Batch
+	}
+	check(update(func(tx *bolt.Tx) error {
+		bucket := tx.Bucket(bucketName)
+		for _, pair := range batch {
+			if pair.value == nil {
+				check(bucket.Delete(pair.key))
+			} else {
+				check(bucket.Put(pair.key, pair.value))
+			}
+		}
+		return nil
+	}))
+}
+
+func (r *replay) scan(first []byte, s step) (rows int64) {
+	from := first
+	if s.operation() == opFirst {
+		from = nil
+	}
+	tx := must(r.db.Begin(false))
+	cursor := tx.Bucket(bucketName).Cursor()
+	var previous []byte
+	for key, value := cursor.Seek(from); key != nil && rows < int64(s.argument()); key, value = cursor.Next() {
+		r.validate(key, value)
+		require(rows > 0 || s.id() == 0 || bytes.Equal(key, first), "a scan begins with a wrong key")
+		require(!r.isThorough || bytes.Compare(previous, key) < 0, "a scan is out of order")
+		previous = key
+		rows++
+	}
+	check(tx.Rollback())
+	require(rows > 0, "a scan is empty")
+	return rows
+}
+
+func (r *replay) value(key []byte, body uint32) []byte {
+	if r.stride == 0 {
+		return []byte{}
+	}
+	value := bytes.Clone(r.body(body))
+	copy(value, key[:idBytes])
+	binary.LittleEndian.PutUint32(value[idBytes:], body)
+	return value
+}
+
+func (r *replay) validate(key, value []byte) {
+	if r.stride == 0 {
+		require(value != nil && len(value) == 0, "a wrong or missing value")
 		return
 	}
-	if len(os.Args) != 5 || os.Args[1] != "worker" {
-		fmt.Fprintln(os.Stderr, "bbolt: started by the comparison, as: bbolt worker NAME DIR VALUE_BYTES")
-		os.Exit(64)
+	require(len(value) == statedLength(value) && bytes.HasPrefix(value, key[:idBytes]), "a wrong value")
+	if r.isThorough {
+		body := r.body(binary.LittleEndian.Uint32(value[idBytes:]))
+		require(bytes.HasSuffix(value, body[lengthAt:]), "a wrong value")
 	}
-	valueBytes, err := strconv.Atoi(os.Args[4])
+}
+
+func (r *replay) body(number uint32) []byte {
+	padded := r.bodies[int(number)*r.stride:]
+	return padded[:statedLength(padded)]
+}
+
+func statedLength(value []byte) int {
+	require(len(value) >= headerBytes, "a short or missing value")
+	return int(binary.LittleEndian.Uint32(value[lengthAt:]))
+}
+
+func require(condition bool, message string) {
+	if !condition {
+		log.Fatal(message)
+	}
+}
+
+func check(err error) {
 	if err != nil {
-		fmt.Fprintln(os.Stderr, "bbolt:", err)
-		os.Exit(64)
+		log.Fatal(err)
 	}
-	w := &worker{path: os.Args[3], values: newValues(valueBytes)}
-	lines := bufio.NewScanner(os.Stdin)
-	for lines.Scan() {
-		reply, err := w.answer(lines.Text())
-		if err != nil {
-			fmt.Println("failed", strings.ReplaceAll(err.Error(), "\n", "; "))
-			continue
-		}
-		fmt.Println(reply)
-	}
-	if w.db != nil {
-		if err := w.db.Close(); err != nil {
-			fmt.Fprintln(os.Stderr, "bbolt:", err)
-			os.Exit(1)
-		}
-	}
+}
+
+func must[T any](value T, err error) T {
+	check(err)
+	return value
 }

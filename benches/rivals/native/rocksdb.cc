@@ -44,18 +44,25 @@ public:
         check(db->Close());
     }
 
-    void commit(const Batch& pairs) {
+    void commit(const Batch& writes) {
         rocksdb::WriteBatch batch;
-        for (const auto& [key, value] : pairs) check(batch.Put(key.bytes(), value));
+        for (const auto& [key, value] : writes) {
+            check(value ? batch.Put(key.bytes(), *value) : batch.Delete(key.bytes()));
+        }
         rocksdb::WriteOptions options;
         options.sync = true;
         check(db->Write(options, &batch));
     }
 
-    void get(size_t, Bytes key, auto see) {
-        rocksdb::PinnableSlice value;
-        check(db->Get(read_options, db->DefaultColumnFamily(), key, &value));
-        see(value.ToStringView());
+    void get(size_t, std::span<const Key> keys, auto see) {
+        rocksdb::ReadOptions options = read_options;
+        if (keys.size() > 1) options.snapshot = db->GetSnapshot();
+        for (const Key& key : keys) {
+            rocksdb::PinnableSlice value;
+            check(db->Get(options, db->DefaultColumnFamily(), key.bytes(), &value));
+            see(key.bytes(), value.ToStringView());
+        }
+        if (options.snapshot) db->ReleaseSnapshot(options.snapshot);
     }
 
     void scan(size_t, Bytes from, size_t limit, auto see) {

@@ -15,7 +15,7 @@ constexpr size_t MAP_BYTES = size_t{64} << 30;
 
 struct Connection {
     sqlite3* db;
-    sqlite3_stmt *begin, *put, *commit, *get, *scan;
+    sqlite3_stmt *begin, *begin_read, *put, *remove, *commit, *get, *scan;
 
     Connection(const std::string& path, size_t cache_bytes, bool is_large) {
         const int flags = SQLITE_OPEN_READWRITE | SQLITE_OPEN_CREATE | SQLITE_OPEN_NOMUTEX;
@@ -27,14 +27,16 @@ struct Connection {
         execute("PRAGMA mmap_size=" + std::to_string(is_large ? 0 : MAP_BYTES));
         execute("CREATE TABLE IF NOT EXISTS kv (k BLOB PRIMARY KEY, v BLOB NOT NULL) WITHOUT ROWID");
         begin = prepare("BEGIN IMMEDIATE");
+        begin_read = prepare("BEGIN");
         put = prepare("INSERT INTO kv VALUES (?1, ?2) ON CONFLICT (k) DO UPDATE SET v = ?2");
+        remove = prepare("DELETE FROM kv WHERE k = ?1");
         commit = prepare("COMMIT");
         get = prepare("SELECT v FROM kv WHERE k = ?1");
         scan = prepare("SELECT k, v FROM kv WHERE k >= ?1 ORDER BY k");
     }
 
     ~Connection() {
-        for (auto statement : {begin, put, commit, get, scan}) sqlite3_finalize(statement);
+        for (auto statement : {begin, begin_read, put, remove, commit, get, scan}) sqlite3_finalize(statement);
         check(sqlite3_close(db));
     }
 
@@ -87,14 +89,24 @@ public:
     void commit(const Batch& batch) {
         std::lock_guard guard(writer_lock);
         writer.run(writer.begin);
-        for (const auto& [key, value] : batch) writer.run(writer.put, {key.bytes(), value});
+        for (const auto& [key, value] : batch) {
+            if (value) {
+                writer.run(writer.put, {key.bytes(), *value});
+            } else {
+                writer.run(writer.remove, {key.bytes()});
+            }
+        }
         writer.run(writer.commit);
     }
 
-    void get(size_t thread, Bytes key, auto see) {
+    void get(size_t thread, std::span<const Key> keys, auto see) {
         Connection& reader = *readers[thread];
-        const size_t rows = reader.query(reader.get, {key}, 1, [&](auto row) { see(column(row, 0)); });
-        require(rows == 1, "a key is missing");
+        if (keys.size() > 1) reader.run(reader.begin_read);
+        for (const Key& key : keys) {
+            const auto see_row = [&](auto row) { see(key.bytes(), column(row, 0)); };
+            require(reader.query(reader.get, {key.bytes()}, 1, see_row) == 1, "a key is missing");
+        }
+        if (keys.size() > 1) reader.run(reader.commit);
     }
 
     void scan(size_t thread, Bytes from, size_t limit, auto see) {

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// A worker of the `keys` suite for a system library. It mirrors `../src/keys/replay.rs`, which has the protocol.
+// A worker for a system library. It mirrors `../src/replay.rs`, which has the protocol.
 //
 // Owns      the clock, and the validation of what is read.
 // Holds     a wrong or missing value ends the process with an error.
@@ -11,11 +11,13 @@
 #include <chrono>
 #include <cstdint>
 #include <cstring>
+#include <ctime>
 #include <fstream>
 #include <iostream>
 #include <latch>
 #include <memory>
 #include <mutex>
+#include <optional>
 #include <span>
 #include <string>
 #include <thread>
@@ -29,13 +31,14 @@ constexpr size_t ID_BYTES = 8;
 constexpr size_t LENGTH_AT = 12;
 constexpr size_t HEADER_BYTES = 16;
 
-enum Operation : uint8_t { GET, SCAN, STAGE, INSERT, UPDATE, READ_MODIFY_WRITE };
+enum Operation : uint8_t { GET, SCAN, ITERATE, FIRST, DISCARD_HISTORY, INSERT, UPDATE, READ_MODIFY_WRITE, DELETE };
 
 struct Step {
     uint64_t id;
     uint32_t argument;
     Operation operation;
     bool is_timed;
+    bool is_staged;
 };
 static_assert(sizeof(Step) == 16 && std::endian::native == std::endian::little);
 
@@ -45,7 +48,10 @@ struct Key {
     Bytes bytes() const { return {reinterpret_cast<const char*>(words), sizeof words}; }
 };
 
-using Batch = std::vector<std::pair<Key, std::string>>;
+// A write without a value is a deletion.
+using Batch = std::vector<std::pair<Key, std::optional<std::string>>>;
+
+inline int64_t cpu_ns() { return int64_t{std::clock()} * (1'000'000'000 / CLOCKS_PER_SEC); }
 
 inline void require(bool condition, Bytes message) {
     if (condition) return;
@@ -74,11 +80,11 @@ template <class Store>
 class Worker {
 public:
     int main(int argc, char** argv) {
-        if (argc == 2 && Bytes(argv[1]) == "keys-settings") {
+        if (argc == 2 && Bytes(argv[1]) == "settings") {
             std::cout << Store::settings() << std::endl;
             return 0;
         }
-        require(argc == 3, "started by the comparison, with: keys-worker NAME");
+        require(argc == 3, "started by the comparison, with: worker NAME");
         for (std::string request; std::cin >> request;) {
             if (request == "open") {
                 size_t cache_bytes;
@@ -92,9 +98,13 @@ public:
                 run(threads);
             } else if (request == "compact") {
                 store->compact();
+            } else if (request == "cpu") {
+                std::cout << last_cpu_ns << '\n';
             } else {
                 require(request == "close", "unexpected request");
+                const auto before = cpu_ns();
                 store.reset();
+                last_cpu_ns = cpu_ns() - before;
             }
             std::cout << "ok" << std::endl;
         }
@@ -106,6 +116,7 @@ private:
     std::vector<char> bodies;
     size_t stride;
     int64_t limit_ms;
+    int64_t last_cpu_ns;
     bool is_thorough;
     std::atomic<bool> is_over;
 
@@ -119,6 +130,7 @@ private:
         std::once_flag once;
         Clock::time_point begin;
         is_over = false;
+        const auto before = cpu_ns();
         for (size_t thread = 0; thread < count; thread++) {
             threads.emplace_back([&, thread] {
                 ready.arrive_and_wait();
@@ -127,6 +139,7 @@ private:
             });
         }
         for (auto& thread : threads) thread.join();
+        last_cpu_ns = cpu_ns() - before;
         for (const auto& numbers : results) {
             for (auto number : numbers) std::cout << number << ' ';
             std::cout << '\n';
@@ -136,18 +149,23 @@ private:
     std::vector<int64_t> run_thread(size_t thread, std::span<const Step> steps, Clock::time_point begin) {
         using namespace std::chrono_literals;
         Batch batch;
+        std::vector<Key> wanted;
         std::vector<int64_t> numbers;
         int64_t done = 0;
         int64_t rows = 0;
         for (const Step& step : steps) {
             const auto start = step.is_timed ? Clock::now() : begin;
             const Key key(step.id);
-            if (step.operation == GET || step.operation == READ_MODIFY_WRITE) {
-                store->get(thread, key.bytes(), [&](Bytes value) { validate(key.bytes(), value); });
+            const Operation operation = step.operation;
+            if (operation == GET || operation == READ_MODIFY_WRITE) wanted.push_back(key);
+            if (operation >= SCAN && operation <= FIRST) rows += scan(thread, key.bytes(), step);
+            if (operation >= INSERT && operation < DELETE) batch.emplace_back(key, value_of(key, step.argument));
+            if (operation == DELETE) batch.emplace_back(key, std::nullopt);
+            if (!step.is_staged && !wanted.empty()) {
+                store->get(thread, wanted, [&](Bytes key, Bytes value) { validate(key, value); });
+                wanted.clear();
             }
-            if (step.operation == SCAN) rows += scan(thread, key.bytes(), step);
-            if (step.operation >= STAGE) batch.emplace_back(key, value_of(key, step.argument));
-            if (step.operation >= INSERT) {
+            if (!step.is_staged && !batch.empty()) {
                 store->commit(batch);
                 batch.clear();
             }
@@ -162,12 +180,14 @@ private:
         return numbers;
     }
 
-    int64_t scan(size_t thread, Bytes from, const Step& step) {
+    int64_t scan(size_t thread, Bytes first, const Step& step) {
+        const Key lowest(0);
+        const Bytes from = step.operation == FIRST ? lowest.bytes() : first;
         int64_t rows = 0;
         std::string previous;
         store->scan(thread, from, step.argument, [&](Bytes key, Bytes value) {
             validate(key, value);
-            require(rows > 0 || step.id == 0 || key == from, "a scan begins with a wrong key");
+            require(rows > 0 || step.id == 0 || key == first, "a scan begins with a wrong key");
             if (is_thorough) {
                 require(previous < key, "a scan is out of order");
                 previous = key;
@@ -179,6 +199,7 @@ private:
     }
 
     std::string value_of(const Key& key, uint32_t number) const {
+        if (stride == 0) return {};
         std::string value(body(number));
         std::memcpy(&value[0], key.words, ID_BYTES);
         std::memcpy(&value[ID_BYTES], &number, sizeof number);
@@ -186,6 +207,7 @@ private:
     }
 
     void validate(Bytes key, Bytes value) const {
+        if (stride == 0) return require(value.empty(), "a wrong value");
         require(value.size() == stated_length(value) && value.starts_with(key.substr(0, ID_BYTES)), "a wrong value");
         if (!is_thorough) return;
         uint32_t number;

@@ -1,272 +1,390 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The comparison itself: rounds of timed work, then file sizes after churn, reopening, and large stores.
+//! The rounds of the suite.
 //!
-//! Holds     1. one store works at a time, and each round begins with a different one;
-//!           2. each round has new, empty stores;
-//!           3. at most one large store is on the disk.
+//! Owns      the order of the work, the stores' directories, and the samples.
+//! Holds     1. stores take turns with the same traces, and each round begins with a different one;
+//!           2. each round has new stores, except for the data sets that take long to load.
+//! Never     discards a sample.
 
-use std::fs;
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use crate::entrants::{self, CAIRN, Entrant};
-use crate::floor::Floor;
-use crate::journal::{Journal, LargeStore};
+use clap::{Parser, ValueEnum};
+use rustix::fs::{Advice, fadvise};
+
+use crate::BenchResult;
+use crate::cgroup::MemoryCgroup;
 use crate::machine;
-use crate::protocol::{Request, WorkTime};
-use crate::report;
-use crate::samples::{Measure, Sample};
-use crate::settings::{BATCH, DELETE_BATCH, Settings};
-use crate::store::BenchResult;
-use crate::worker::Worker;
+use crate::report::Report;
+use crate::settings::Settings;
+use crate::stores::{self, Entrant, StoreBinary};
+use crate::values::DataSet;
+use crate::worker::{ThreadStats, Validation, Worker};
+use crate::workload::{Operation, Step, Trace, Workload, load_trace};
 
-/// Scans in each round after the first scan.
-const SCANS: u64 = 3;
-/// Revisions per request while a large store is filled.
-const FILL: u64 = 100_000;
-/// How often a large store is reopened.
-const LARGE_REOPENS: usize = 7;
+const NO_LIMIT_MS: u64 = u32::MAX as u64;
+/// The point reads that compare every byte get this fraction of a sample's time.
+const SAMPLE_TO_VALIDATION: u64 = 10;
+/// Unrecorded samples that fill the memory of a large store.
+const LARGE_WARM_UPS: u64 = 6;
 
-pub(crate) fn run(settings: &Settings, rivals: &[Entrant]) -> BenchResult<()> {
-    let target = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/rivals");
-    let target = settings.out.clone().unwrap_or(target);
-    fs::create_dir_all(&target)?;
-    let entrants = chosen(settings, rivals, &target)?;
-    let names: Vec<&str> = entrants.iter().map(|entrant| entrant.name).collect();
-    let commit = machine::commit();
-    let id = format!("{} at {commit}: {}", settings.id(), names.join(" "));
-    let path = target.join(format!(
-        "journal-{}{}.tsv",
-        settings.value_bytes,
-        if settings.quick { "-quick" } else { "" }
-    ));
-    let journal = Journal::open(&path, &id, settings.fresh)?;
-    if journal.results.rounds > 0 {
-        println!("continues after {} rounds; --fresh starts again", journal.results.rounds);
-    }
-    let dir = settings.dir.clone().unwrap_or_else(|| target.join("stores"));
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Sample {
+    pub per_second: f64,
+    /// Of the whole process, for each operation.
+    pub cpu_ns: f64,
+    pub p99_us: f64,
+    pub writes_per_second: f64,
+    /// The counters of [`Worker::bytes_written`], for each byte of keys and values that was put.
+    pub amplification: [f64; 2],
+    /// Only a load and the churn measure it.
+    pub size: Size,
+    /// The inserts minus the deletions.
+    growth: i64,
+}
+
+/// Bytes on the disk, not counting holes.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Size {
+    pub data: u64,
+    pub wal: u64,
+}
+
+/// What a worker has reported about a trace.
+struct Measurement {
+    threads: Vec<ThreadStats>,
+    cpu_ns: u64,
+    written: [u64; 2],
+}
+
+pub(crate) type Samples = BTreeMap<(Workload, &'static str), Vec<Sample>>;
+
+pub(crate) fn run(rivals: &[Entrant]) -> BenchResult<()> {
+    let settings = &Settings::parse();
+    let out = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/rivals");
+    let out = settings.out.as_ref().unwrap_or(&out);
+    fs::create_dir_all(out)?;
+    let out = out.canonicalize()?;
+    let stores = &stores::choose(rivals, &settings.only, &out)?;
+    let dir = settings.dir.as_ref().unwrap_or(&out).join(format!("stores-{}", std::process::id()));
+    fs::create_dir_all(&dir)?;
+    let about = format!("{}; {}; commit {}", machine::today(), machine::describe(&dir), machine::commit());
     let begin = Instant::now();
-    let mut contest = Contest { settings, entrants: &entrants, dir: &dir, journal };
-    contest.clear()?;
-    contest.rounds()?;
-    contest.churned()?;
-    contest.large()?;
-    contest.clear()?;
-    let about = report::RunInfo {
-        settings,
-        entrants: &entrants,
-        machine: machine::describe(&dir),
-        date: machine::today(),
-        commit,
-        minutes: begin.elapsed().as_secs_f64() / 60.0,
-    };
-    report::write(&about, &contest.journal.results, &target)
+    let mut contest = Contest { settings, stores, dir, samples: Samples::new(), notes: Vec::new() };
+    contest.run_on_new_stores(Workload::Load, Workload::Read)?;
+    contest.run_on_new_stores(Workload::JsonLoad, Workload::JsonRead)?;
+    if settings.objects.is_some() {
+        contest.run_on_new_stores(Workload::ObjectsLoad, Workload::ObjectsRead)?;
+    }
+    contest.run_on_new_stores(Workload::QueueLoad, Workload::QueueNext)?;
+    contest.run_on_kept_stores(Workload::SmallLoad, Workload::SmallRead)?;
+    contest.run_on_kept_stores(Workload::EmptyLoad, Workload::EmptyRead)?;
+    contest.run_large()?;
+    contest.notes.insert(0, format!("{about}; {} s.", begin.elapsed().as_secs()));
+    Report { settings, stores, samples: &contest.samples, notes: &contest.notes }.write(&out)
 }
 
-/// Returns the engine and the rivals that are installed and wanted.
-fn chosen(settings: &Settings, rivals: &[Entrant], target: &Path) -> BenchResult<Vec<Entrant>> {
-    let mut all = entrants::all(rivals);
-    let wanted = |name: &str| settings.only.is_empty() || settings.only.iter().any(|only| only == name);
-    if wanted(entrants::BBOLT) {
-        match entrants::bbolt(target) {
-            Ok(bbolt) => all.push(bbolt),
-            Err(error) if settings.only.is_empty() => println!("bbolt is left out: {error}"),
-            Err(error) => return Err(error),
-        }
-    }
-    if let Some(unknown) = settings.only.iter().find(|only| all.iter().all(|entrant| entrant.name != **only))
-    {
-        let names: Vec<&str> = all.iter().map(|entrant| entrant.name).collect();
-        return Err(format!("no store {unknown:?}; there are: {}", names.join(" ")).into());
-    }
-    all.retain(|entrant| entrant.name == CAIRN || wanted(entrant.name));
-    Ok(all)
-}
-
-struct Contest<'c> {
-    settings: &'c Settings,
-    entrants: &'c [Entrant],
-    dir: &'c Path,
-    journal: Journal,
+struct Contest<'a> {
+    settings: &'a Settings,
+    stores: &'a [StoreBinary],
+    dir: PathBuf,
+    samples: Samples,
+    notes: Vec<String>,
 }
 
 impl Contest<'_> {
-    /// Removes all existing stores.
-    fn clear(&self) -> BenchResult<()> {
-        if self.dir.exists() {
-            fs::remove_dir_all(self.dir)?;
-        }
-        fs::create_dir_all(self.dir)?;
-        Ok(())
-    }
-
-    fn start(&self, entrant: &Entrant, what: &str) -> BenchResult<(Worker, PathBuf)> {
-        let dir = self.dir.join(format!("{what}-{}", entrant.name));
-        fs::create_dir_all(&dir)?;
-        let worker = Worker::start(entrant, &dir, self.settings.value_bytes as usize)?;
-        Ok((worker, dir))
-    }
-
-    fn rounds(&mut self) -> BenchResult<()> {
-        let mut floor = Floor::new(self.dir, self.settings)?;
-        let enough = |journal: &Journal| {
-            let counted = |entrant: &Entrant| {
-                Measure::ALL.map(|measure| journal.results.counted(entrant.name, measure)).into_iter().min()
-            };
-            self.entrants.iter().filter_map(counted).min().unwrap_or(0) >= self.settings.rounds()
-        };
-        while !enough(&self.journal) && self.journal.results.rounds < self.settings.rounds_max() {
-            let round = self.journal.results.rounds;
-            for turn in 0..self.entrants.len() {
-                let entrant = &self.entrants[(turn + round) % self.entrants.len()];
-                let begin = Instant::now();
-                let (mut worker, dir) = self.start(entrant, "round")?;
-                let mut bench = StoreRun { worker: &mut worker, floor: &mut floor, samples: Vec::new() };
-                bench.round(self.settings, round as u64)?;
-                let samples = bench.samples;
-                worker.end()?;
-                fs::remove_dir_all(dir)?;
-                let mut rates = String::new();
-                for (measure, sample) in samples {
-                    rates += &format!("  {} {}", measure.name(), report::rate(1e9 / sample.ns));
-                    self.journal.sample(entrant.name, measure, sample)?;
-                }
-                println!(
-                    "round {:<2} {:<6} {:>5.1} s{rates}",
-                    round + 1,
-                    entrant.name,
-                    begin.elapsed().as_secs_f64()
-                );
-            }
-            self.journal.round()?;
-        }
-        Ok(())
-    }
-
-    /// Measures file sizes after churn and an idle time, then reopens those stores after kill -9.
-    fn churned(&mut self) -> BenchResult<()> {
-        if self.entrants.iter().all(|entrant| self.journal.results.sizes.contains_key(entrant.name)) {
+    fn run_on_new_stores(&mut self, load: Workload, read: Workload) -> BenchResult<()> {
+        let Contest { settings, stores, .. } = *self;
+        let data = load.data_set();
+        let mut workloads = self.prepare(data)?;
+        if workloads.is_empty() {
             return Ok(());
         }
-        self.clear()?;
+        workloads.retain(|&workload| workload != load);
+        for round in 0..settings.rounds {
+            println!("{} and its workloads: round {} of {}", load.name(), round + 1, settings.rounds);
+            let traces: Vec<Trace> =
+                workloads.iter().map(|workload| workload.trace(settings, round)).collect();
+            let warm_up = read.trace(settings, settings.rounds);
+            for store in self.turns(round).map(|index| &stores[index]) {
+                let mut worker = self.load_and_warm(store, load, &warm_up)?;
+                let mut records = data.records(settings) as i64;
+                for (&workload, trace) in workloads.iter().zip(&traces) {
+                    let sample = match workload {
+                        Workload::Churn => self.churn(store, &mut worker, trace)?,
+                        Workload::Reopen => self.reopen(store, &mut worker, trace)?,
+                        _ => self.sample(&mut worker, workload, trace)?,
+                    };
+                    records += sample.growth;
+                    self.record(workload, store, sample);
+                }
+                validate(store, &mut worker, records as u64)?;
+                drop(worker);
+                self.remove(store)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Loads each store once. The workloads only read.
+    fn run_on_kept_stores(&mut self, load: Workload, read: Workload) -> BenchResult<()> {
+        let Contest { settings, stores, .. } = *self;
+        let mut workloads = self.prepare(load.data_set())?;
+        if workloads.is_empty() {
+            return Ok(());
+        }
+        workloads.retain(|&workload| workload != load);
+        let warm_up = read.trace(settings, settings.rounds);
         let mut workers = Vec::new();
-        for entrant in self.entrants {
-            let (mut worker, _) = self.start(entrant, "churn")?;
-            worker.took(Request::Open { newest: 0 })?;
-            let keys = self.settings.keys();
-            worker.took(Request::Insert { first: 1, count: keys, batch: BATCH })?;
-            worker.took(Request::Delete { lo: 1, hi: 1 + keys / 10 * 9, batch: DELETE_BATCH })?;
-            worker.took(Request::Insert { first: 1 + keys, count: keys / 2, batch: BATCH })?;
-            worker.took(Request::Scan { count: self.settings.values_live() })?;
-            workers.push((entrant, worker));
+        for store in stores {
+            println!("{}: {}", load.name(), store.name);
+            workers.push(self.load_and_warm(store, load, &warm_up)?);
         }
-        println!("all stores are churned, and idle for {} s", self.settings.idle_s());
-        std::thread::sleep(Duration::from_secs(self.settings.idle_s()));
-        for (entrant, worker) in &mut workers {
-            let size = worker.size()?;
-            self.journal.size(entrant.name, size)?;
-        }
-        let mut newest = self.settings.keys() / 2 * 3;
-        let tail = self.settings.tail();
-        for _ in 0..self.settings.rounds() {
-            for (entrant, worker) in &mut workers {
-                worker.took(Request::Insert { first: newest + 1, count: tail, batch: BATCH })?;
-                let next = self.start(entrant, "churn")?.0;
-                std::mem::replace(worker, next).kill()?;
-                let took = worker.took(Request::Open { newest: newest + tail })?;
-                self.journal.reopen(entrant.name, false, took.ns as f64 / 1e6)?;
-            }
-            newest += tail;
-        }
-        for (entrant, worker) in workers {
-            worker.end().map_err(|error| format!("{}: {error}", entrant.name))?;
-        }
-        self.clear()
+        self.sample_in_turns(&workloads, &mut workers)?;
+        drop(workers);
+        stores.iter().try_for_each(|store| self.remove(store))
     }
 
-    /// Reopens stores with many revisions after kill -9.
-    fn large(&mut self) -> BenchResult<()> {
-        for entrant in self.entrants {
-            if self.journal.results.reopens_ms.contains_key(&(entrant.name.to_owned(), true)) {
-                continue;
-            }
-            self.clear()?;
-            let begin = Instant::now();
-            let (mut worker, _) = self.start(entrant, "large")?;
-            worker.took(Request::Open { newest: 0 })?;
-            let mut newest = 0;
-            let timeout = Duration::from_secs(self.settings.large_s);
-            while newest < self.settings.large() && (entrant.name == CAIRN || begin.elapsed() < timeout) {
-                let count = FILL.min(self.settings.large() - newest);
-                worker.took(Request::Insert { first: newest + 1, count, batch: BATCH })?;
-                newest += count;
-            }
-            let fill_s = begin.elapsed().as_secs_f64();
-            println!("large {:<6} {newest} revisions in {fill_s:.0} s", entrant.name);
-            self.journal.large(entrant.name, LargeStore { revisions: newest, fill_s })?;
-            let tail = self.settings.tail();
-            let mut took = Vec::new();
-            for _ in 0..LARGE_REOPENS {
-                worker.took(Request::Insert { first: newest + 1, count: tail, batch: BATCH })?;
-                newest += tail;
-                let next = self.start(entrant, "large")?.0;
-                std::mem::replace(&mut worker, next).kill()?;
-                took.push(worker.took(Request::Open { newest })?);
-            }
-            worker.kill()?;
-            for WorkTime { ns, .. } in took {
-                self.journal.reopen(entrant.name, true, ns as f64 / 1e6)?;
-            }
+    fn run_large(&mut self) -> BenchResult<()> {
+        let Contest { settings, stores, .. } = *self;
+        let workloads = self.prepare(DataSet::Large)?;
+        if workloads.is_empty() {
+            return Ok(());
         }
-        Ok(())
-    }
-}
-
-/// One store's turn in a round.
-struct StoreRun<'b> {
-    worker: &'b mut Worker,
-    floor: &'b mut Floor,
-    samples: Vec<(Measure, Sample)>,
-}
-
-impl StoreRun<'_> {
-    fn round(&mut self, settings: &Settings, round: u64) -> BenchResult<()> {
-        let keys = settings.keys();
-        let deleted = keys / 10 * 9;
-        let rewritten = keys / 2;
-        self.worker.took(Request::Open { newest: 0 })?;
-        self.sample(Measure::Insert, keys, Request::Insert { first: 1, count: keys, batch: BATCH })?;
-        self.worker.took(Request::Settle)?;
-        self.sample(Measure::FirstScan, keys, Request::Scan { count: keys })?;
-        for _ in 0..SCANS {
-            self.sample(Measure::Scan, keys, Request::Scan { count: keys })?;
-        }
-        let reads = settings.reads();
-        let read = Request::Read { lo: 1, hi: keys + 1, count: reads, seed: round };
-        self.sample(Measure::Read, reads, read)?;
-        let delete = Request::Delete { lo: 1, hi: 1 + deleted, batch: DELETE_BATCH };
-        self.sample(Measure::Delete, deleted, delete)?;
-        let insert = Request::Insert { first: keys + 1, count: rewritten, batch: BATCH };
-        self.sample(Measure::Reinsert, rewritten, insert)
-    }
-
-    /// Times `request`, which does `operations` operations of `measure`, between two floor measurements.
-    fn sample(&mut self, measure: Measure, operations: u64, request: Request) -> BenchResult<()> {
-        let floor_before_ns = self.floor_ns(measure)?;
-        let took = self.worker.took(request)?;
-        let floor_after_ns = self.floor_ns(measure)?;
-        let sample = Sample {
-            ns: took.ns as f64 / operations as f64,
-            floor_before_ns,
-            floor_after_ns,
-            commit_p50_us: took.commit_p50_ns as f64 / 1e3,
-            commit_p99_us: took.commit_p99_ns as f64 / 1e3,
+        let cgroups = stores.iter().map(|store| MemoryCgroup::create(store.name, settings.memory_mib << 20));
+        let cgroups: Vec<MemoryCgroup> = match cgroups.collect() {
+            Ok(cgroups) => cgroups,
+            Err(error) => {
+                self.notes
+                    .push(format!("Skipped the large workloads: cannot create a memory cgroup: {error}."));
+                return Ok(());
+            }
         };
-        self.samples.push((measure, sample));
+        let mut workers = Vec::new();
+        for (store, cgroup) in stores.iter().zip(&cgroups) {
+            println!("large: loading {}", store.name);
+            let mut loader = self.open(store, DataSet::Large)?;
+            loader.run(&load_trace(DataSet::Large, settings), NO_LIMIT_MS, Validation::Quick)?;
+            loader.call("close")?;
+            drop(loader);
+            evict(&self.dir.join(store.name))?;
+            let mut worker = Worker::start(store, &self.dir)?;
+            worker.limit_memory(cgroup)?;
+            let warmed = self.warm_large(&mut worker);
+            if !worker.was_killed() {
+                warmed?;
+            }
+            workers.push(worker);
+        }
+        self.sample_in_turns(&workloads, &mut workers)?;
+        for (store, worker) in stores.iter().zip(&mut workers) {
+            if worker.was_killed() {
+                self.notes
+                    .push(format!("{} was killed under the memory limit, and lacks samples.", store.name));
+            }
+        }
         Ok(())
     }
 
-    fn floor_ns(&mut self, measure: Measure) -> BenchResult<f64> {
-        if measure.is_write() { self.floor.write_ns() } else { Ok(self.floor.read_ns()) }
+    /// A worker may be killed for its memory. It then lacks samples.
+    fn sample_in_turns(&mut self, workloads: &[Workload], workers: &mut [Worker]) -> BenchResult<()> {
+        for &workload in workloads {
+            for round in 0..self.settings.rounds {
+                let trace = workload.trace(self.settings, round);
+                for index in self.turns(round) {
+                    match self.sample(&mut workers[index], workload, &trace) {
+                        Err(_) if workload.data_set() == DataSet::Large && workers[index].was_killed() => {}
+                        sample => self.record(workload, &self.stores[index], sample?),
+                    }
+                }
+            }
+        }
+        Ok(())
     }
+
+    fn record(&mut self, workload: Workload, store: &StoreBinary, sample: Sample) {
+        self.samples.entry((workload, store.name)).or_default().push(sample);
+    }
+
+    fn remove(&self, store: &StoreBinary) -> BenchResult<()> {
+        fs::remove_dir_all(self.dir.join(store.name))?;
+        // Or the next store's first sync would pay for the removal.
+        Ok(File::open(&self.dir)?.sync_all()?)
+    }
+
+    /// Returns the wanted workloads of a data set, and writes its bodies if there are any.
+    fn prepare(&self, data: DataSet) -> BenchResult<Vec<Workload>> {
+        let wanted = &self.settings.workloads;
+        let mut workloads = Workload::value_variants().to_vec();
+        workloads.retain(|workload| workload.data_set() == data);
+        workloads.retain(|workload| wanted.is_empty() || wanted.contains(workload));
+        if !workloads.is_empty() {
+            let path = self.dir.join("bodies");
+            fs::write(&path, data.generate_bodies(self.settings))?;
+            File::open(path)?.sync_all()?;
+        }
+        Ok(workloads)
+    }
+
+    fn turns(&self, round: u64) -> impl Iterator<Item = usize> + use<> {
+        let count = self.stores.len();
+        (0..count).map(move |turn| (turn + round as usize) % count)
+    }
+
+    fn open(&self, store: &StoreBinary, data: DataSet) -> BenchResult<Worker> {
+        let mut worker = Worker::start(store, &self.dir)?;
+        worker.open(self.settings, data)?;
+        Ok(worker)
+    }
+
+    fn warm_large(&self, worker: &mut Worker) -> BenchResult<()> {
+        worker.open(self.settings, DataSet::Large)?;
+        for index in 0..LARGE_WARM_UPS {
+            let trace = Workload::LargeRead.trace(self.settings, self.settings.rounds + index);
+            worker.run(&trace, self.settings.sample_ms, Validation::Thorough)?;
+        }
+        Ok(())
+    }
+
+    /// Fills a new store, records that as a sample, and returns a worker that has read all of it.
+    fn load_and_warm(&mut self, store: &StoreBinary, load: Workload, warm_up: &Trace) -> BenchResult<Worker> {
+        let data = load.data_set();
+        let trace = load_trace(data, self.settings);
+        let mut worker = self.open(store, data)?;
+        let mut measured = measure(&mut worker, &trace, NO_LIMIT_MS)?;
+        let mut size = Size::default();
+        // A close would tidy up the deletions of a queue, which a running one must live with.
+        if data != DataSet::Queue {
+            worker.call("close")?;
+            measured.written = worker.bytes_written()?;
+            if data.is_compressible() {
+                worker = self.open(store, data)?;
+                worker.call("compact")?;
+                worker.call("close")?;
+            }
+            size = size_of_store(&self.dir.join(store.name))?;
+            worker = self.open(store, data)?;
+        }
+        self.record(load, store, Sample { size, ..self.summarize(load, &trace, &measured) });
+        validate(store, &mut worker, data.records(self.settings))?;
+        worker.run(warm_up, self.settings.sample_ms / SAMPLE_TO_VALIDATION, Validation::Thorough)?;
+        Ok(worker)
+    }
+
+    /// Has no time limit, and includes the close, so no store can leave work for later.
+    fn churn(&self, store: &StoreBinary, worker: &mut Worker, trace: &Trace) -> BenchResult<Sample> {
+        let mut measured = measure(worker, trace, NO_LIMIT_MS)?;
+        let before = worker.bytes_written()?;
+        let begin = Instant::now();
+        worker.call("close")?;
+        measured.threads[0].elapsed_ns += begin.elapsed().as_nanos() as u64;
+        measured.cpu_ns += worker.cpu_ns()?;
+        let closing = written_since(worker, before)?;
+        measured.written = std::array::from_fn(|counter| measured.written[counter] + closing[counter]);
+        let size = size_of_store(&self.dir.join(store.name))?;
+        *worker = self.open(store, DataSet::Random)?;
+        Ok(Sample { size, ..self.summarize(Workload::Churn, trace, &measured) })
+    }
+
+    fn reopen(&self, store: &StoreBinary, worker: &mut Worker, trace: &Trace) -> BenchResult<Sample> {
+        // This kills the old worker.
+        *worker = Worker::start(store, &self.dir)?;
+        let begin = Instant::now();
+        worker.open(self.settings, DataSet::Queue)?;
+        worker.run(trace, NO_LIMIT_MS, Validation::Thorough)?;
+        let seconds = begin.elapsed().as_secs_f64();
+        Ok(Sample { per_second: seconds.recip(), p99_us: seconds * 1e6, ..Sample::default() })
+    }
+
+    fn sample(&self, worker: &mut Worker, workload: Workload, trace: &Trace) -> BenchResult<Sample> {
+        Ok(self.summarize(workload, trace, &measure(worker, trace, self.settings.sample_ms)?))
+    }
+
+    fn summarize(&self, workload: Workload, trace: &Trace, measurement: &Measurement) -> Sample {
+        let Measurement { threads, cpu_ns, written } = measurement;
+        let done = trace.iter().zip(threads).flat_map(|(steps, thread)| &steps[..thread.steps as usize]);
+        let count = |operation| done.clone().filter(|step| step.operation == operation).count() as u64;
+        let inserts = count(Operation::Insert);
+        let deletions = count(Operation::Delete);
+        let writes = inserts + deletions + count(Operation::Update) + count(Operation::ReadModifyWrite);
+        let put_bytes = (writes * workload.data_set().record_bytes(self.settings)).max(1);
+
+        let measured = if workload == Workload::Readers { &threads[1..] } else { threads };
+        // Each job of a queue reads one row.
+        let counts_rows = workload.full_scan().is_some() || workload == Workload::Queue;
+        let work: u64 =
+            measured.iter().map(|thread| if counts_rows { thread.rows } else { thread.steps }).sum();
+        let seconds = measured.iter().map(|thread| thread.elapsed_ns as f64 / 1e9).fold(0.0, f64::max);
+        let mut latencies: Vec<u64> =
+            measured.iter().flat_map(|thread| &thread.latencies_ns).copied().collect();
+        latencies.sort_unstable();
+        Sample {
+            per_second: work as f64 / seconds,
+            cpu_ns: *cpu_ns as f64 / work as f64,
+            p99_us: latencies[(latencies.len() * 99).div_ceil(100) - 1] as f64 / 1e3,
+            writes_per_second: writes as f64 / seconds,
+            amplification: written.map(|bytes| bytes as f64 / put_bytes as f64),
+            size: Size::default(),
+            growth: inserts as i64 - deletions as i64,
+        }
+    }
+}
+
+impl Drop for Contest<'_> {
+    fn drop(&mut self) {
+        if let Err(error) = fs::remove_dir_all(&self.dir) {
+            eprintln!("rivals: remove {}: {error}", self.dir.display());
+        }
+    }
+}
+
+fn measure(worker: &mut Worker, trace: &Trace, limit_ms: u64) -> BenchResult<Measurement> {
+    let before = worker.bytes_written()?;
+    let threads = worker.run(trace, limit_ms, Validation::Quick)?;
+    let written = written_since(worker, before)?;
+    Ok(Measurement { threads, cpu_ns: worker.cpu_ns()?, written })
+}
+
+fn written_since(worker: &Worker, before: [u64; 2]) -> BenchResult<[u64; 2]> {
+    let after = worker.bytes_written()?;
+    Ok(std::array::from_fn(|counter| after[counter].saturating_sub(before[counter])))
+}
+
+/// Compares every value, the order of the keys, and their number. This also warms the store's cache.
+fn validate(store: &StoreBinary, worker: &mut Worker, records: u64) -> BenchResult<()> {
+    let rows = worker.run(&vec![vec![Step::FULL_SCAN]], NO_LIMIT_MS, Validation::Thorough)?[0].rows;
+    if rows == records { Ok(()) } else { Err(format!("{} has {rows} of {records} keys", store.name).into()) }
+}
+
+fn size_of_store(dir: &Path) -> BenchResult<Size> {
+    let mut size = Size::default();
+    for path in files_below(dir)? {
+        let name = path.strip_prefix(dir)?.to_string_lossy();
+        let is_wal = ["wal", ".jnl", ".log"].iter().any(|mark| name.contains(mark));
+        let part = if is_wal { &mut size.wal } else { &mut size.data };
+        *part += fs::metadata(&path)?.blocks() * 512;
+    }
+    Ok(size)
+}
+
+/// Drops a store from the page cache. Pages that stayed would not be charged to the worker's cgroup.
+fn evict(dir: &Path) -> BenchResult<()> {
+    for path in files_below(dir)? {
+        let file = File::open(path)?;
+        file.sync_all()?;
+        fadvise(&file, 0, None, Advice::DontNeed)?;
+    }
+    Ok(())
+}
+
+fn files_below(dir: &Path) -> BenchResult<Vec<PathBuf>> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        let path = entry?.path();
+        files.extend(if path.is_dir() { files_below(&path)? } else { vec![path] });
+    }
+    Ok(files)
 }

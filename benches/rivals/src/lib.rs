@@ -1,48 +1,41 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Compares the engine with other stores: the same work, in turn, in one run, measured against floors.
+//! Compares `Database` with other key-value stores: the same work, in turn, in one run, with every commit synced.
 //!
-//! Owns      the workload, the rounds, the computation of figures, the goals, and the report.
-//! Holds     1. each store runs in a process of its own, which is killed to simulate a crash;
-//!           2. stores take turns, and each piece of work is timed between two measurements of a floor. If these two
-//!              differ by more than a fifth, the sample is discarded and counted;
-//!           3. each value that is read is compared with the written one.
+//! Holds     1. the parent generates every operation and computes every statistic. A worker only replays a trace, so
+//!              the workers in Rust, Go and C++ do the same work;
+//!           2. each store runs in a process of its own.
 //! Never     depends on another store: those are in `peers`, with a lock file of their own, `bbolt` and `native`.
-//!
-//! The suite in `keys` compares `Database` in the same way, but without floors and crashes.
 
-mod cairn;
+mod cgroup;
 mod contest;
-mod entrants;
-mod floor;
-mod goals;
-mod journal;
-mod keys;
 mod machine;
-mod protocol;
+mod objects;
+mod replay;
 mod report;
-mod samples;
-mod serve;
 mod settings;
-mod store;
-mod work;
+mod stores;
+mod table;
+mod values;
 mod worker;
+mod workload;
 
+use std::error::Error;
 use std::process::ExitCode;
 
-pub use entrants::Entrant;
-pub use keys::{KeyEntrant, KeyStore, Tuning};
-pub use store::{BenchResult, Key, Size, Store, disk_bytes};
-pub use work::key;
+pub use stores::{Entrant, KeyStore, Tuning, Write};
 
-/// Runs a comparison of the engine with `rivals`, or one of their workers, depending on the command line.
-/// The `keys` suite has `key_rivals` instead.
-pub fn main(rivals: &[Entrant], key_rivals: &[KeyEntrant]) -> ExitCode {
-    let mut args = std::env::args().skip(1);
-    let done = match args.next().as_deref() {
-        Some(serve::WORKER) => entrants::work(&entrants::all(rivals), args),
-        Some(keys::SUITE) => keys::run(key_rivals),
-        Some(keys::WORKER) => keys::work(key_rivals, &args.next().unwrap_or_default()),
-        _ => settings::Settings::from_command_line().and_then(|settings| contest::run(&settings, rivals)),
+pub type BenchResult<T> = Result<T, Box<dyn Error + Send + Sync>>;
+pub type Key = [u8; 16];
+
+/// The first argument of a worker.
+const WORKER: &str = "worker";
+
+/// Runs a comparison of Cairn with `rivals`, or one of their workers, depending on the command line.
+pub fn main(rivals: &[Entrant]) -> ExitCode {
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    let done = match &args[..] {
+        [first, name] if first == WORKER => stores::work(rivals, name),
+        _ => contest::run(rivals),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,

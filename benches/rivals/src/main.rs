@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The engine compared only with the floors, and with bbolt if it is built. For tests and profiles.
+//! The comparison without the rivals in Rust. For tests and profiles.
 //!
 //! Holds     memory comes from the allocator that the daemon uses.
 //! Never     knows a rival.
@@ -10,5 +10,5 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    cairn_rivals::main(&[], &[])
+    cairn_rivals::main(&[])
 }

@@ -1,80 +1,128 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A child process that runs a store, as seen from the parent.
+//! A worker as the parent sees it. `replay.rs` has the protocol.
 //!
-//! Holds     the child does not outlive this value: dropping it kills the child.
-//! Never     measures: the worker does.
+//! Owns      the child, its pipes, and its I/O counters.
+//! Holds     dropping it kills the child.
 
+use std::fs;
 use std::io::{BufRead, BufReader, Write};
-use std::path::Path;
-use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::os::unix::process::ExitStatusExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, ChildStdout, Command, Stdio};
 
-use crate::entrants::Entrant;
-use crate::protocol::{Reply, Request, WorkTime};
-use crate::serve::WORKER;
-use crate::store::{BenchResult, Size};
+use rustix::process::Signal;
+
+use crate::BenchResult;
+use crate::WORKER;
+use crate::cgroup::MemoryCgroup;
+use crate::settings::Settings;
+use crate::stores::StoreBinary;
+use crate::values::DataSet;
+use crate::workload::{Step, Trace};
+
+/// Under a memory limit, a cache gets a quarter of it, as fjall recommends.
+pub(crate) const MEMORY_TO_CACHE: u64 = 4;
 
 pub(crate) struct Worker {
     name: &'static str,
     child: Child,
-    stdin: Option<ChildStdin>,
     stdout: BufReader<ChildStdout>,
+    trace_path: PathBuf,
+    response_bytes: u64,
+}
+
+/// What one thread did.
+pub(crate) struct ThreadStats {
+    pub steps: u64,
+    pub rows: u64,
+    pub elapsed_ns: u64,
+    pub latencies_ns: Vec<u64>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum Validation {
+    Quick,
+    Thorough,
 }
 
 impl Worker {
-    pub(crate) fn start(entrant: &Entrant, dir: &Path, value_bytes: usize) -> BenchResult<Worker> {
-        let program = match &entrant.program {
-            Some(program) => program.clone(),
-            None => std::env::current_exe()?,
-        };
-        let mut command = Command::new(program);
-        command.args([WORKER, entrant.name]).arg(dir).arg(value_bytes.to_string());
+    pub(crate) fn start(store: &StoreBinary, dir: &Path) -> BenchResult<Worker> {
+        fs::create_dir_all(dir.join(store.name))?;
+        let mut command = Command::new(&store.path);
+        command.args([WORKER, store.name]).current_dir(dir);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-        let stdin = child.stdin.take();
-        let stdout = BufReader::new(child.stdout.take().expect("the child's output is a pipe"));
-        Ok(Worker { name: entrant.name, child, stdin, stdout })
+        let stdout = BufReader::new(child.stdout.take().expect("it is a pipe"));
+        Ok(Worker { name: store.name, child, stdout, trace_path: dir.join("trace"), response_bytes: 0 })
     }
 
-    pub(crate) fn took(&mut self, request: Request) -> BenchResult<WorkTime> {
-        match self.call(request)? {
-            Reply::Took(took) => Ok(took),
-            other => Err(format!("{}: {request}: {other}", self.name).into()),
+    pub(crate) fn limit_memory(&self, cgroup: &MemoryCgroup) -> BenchResult<()> {
+        cgroup.add(self.child.id())
+    }
+
+    pub(crate) fn open(&mut self, settings: &Settings, data: DataSet) -> BenchResult<()> {
+        let is_large = data == DataSet::Large;
+        let mut cache_bytes = settings.cache_mib << 20;
+        if is_large {
+            cache_bytes = (settings.memory_mib << 20) / MEMORY_TO_CACHE;
         }
-    }
-
-    pub(crate) fn size(&mut self) -> BenchResult<Size> {
-        match self.call(Request::Size)? {
-            Reply::Size(size) => Ok(size),
-            other => Err(format!("{}: size: {other}", self.name).into()),
-        }
-    }
-
-    fn call(&mut self, request: Request) -> BenchResult<Reply> {
-        let stdin = self.stdin.as_mut().expect("open until the worker is ended");
-        writeln!(stdin, "{request}")?;
-        let mut line = String::new();
-        if self.stdout.read_line(&mut line)? == 0 {
-            let status = self.child.wait()?;
-            return Err(format!("{}: {request}: the worker ended: {status}", self.name).into());
-        }
-        Reply::parse(line.trim_end())
-    }
-
-    /// Closes the store in the normal way.
-    pub(crate) fn end(mut self) -> BenchResult<()> {
-        self.stdin = None;
-        let status = self.child.wait()?;
-        if status.success() {
-            Ok(())
-        } else {
-            Err(format!("{}: the worker ended: {status}", self.name).into())
-        }
-    }
-
-    /// Ends the process with SIGKILL.
-    pub(crate) fn kill(mut self) -> BenchResult<()> {
-        self.child.kill()?;
-        self.child.wait()?;
+        self.call(&format!("open {} {cache_bytes} {}", data.stride(settings), u8::from(is_large)))?;
         Ok(())
+    }
+
+    pub(crate) fn run(
+        &mut self,
+        trace: &Trace,
+        limit_ms: u64,
+        validation: Validation,
+    ) -> BenchResult<Vec<ThreadStats>> {
+        let steps: Vec<_> = trace.iter().flatten().map(Step::encode).collect();
+        fs::write(&self.trace_path, steps.as_flattened())?;
+        let lines = self.call(&format!("run {} {limit_ms} {}", trace.len(), validation as u8));
+        // ext4 would write an overwritten file to disk at once, during the next sample.
+        fs::remove_file(&self.trace_path)?;
+        let mut threads = Vec::new();
+        for line in lines? {
+            let numbers: Vec<u64> = line.split_whitespace().map(str::parse).collect::<Result<_, _>>()?;
+            let (&[steps, rows, elapsed_ns], latencies) =
+                numbers.split_first_chunk().ok_or("a short response")?;
+            threads.push(ThreadStats { steps, rows, elapsed_ns, latencies_ns: latencies.to_vec() });
+        }
+        Ok(threads)
+    }
+
+    pub(crate) fn call(&mut self, request: &str) -> BenchResult<Vec<String>> {
+        let is_sent = self.child.stdin.as_mut().is_some_and(|stdin| writeln!(stdin, "{request}").is_ok());
+        let mut lines = Vec::new();
+        if is_sent {
+            for line in (&mut self.stdout).lines() {
+                let line = line?;
+                self.response_bytes += line.len() as u64 + 1;
+                if line == "ok" {
+                    return Ok(lines);
+                }
+                lines.push(line);
+            }
+        }
+        Err(format!("{}: {request}: the worker ended: {}", self.name, self.child.wait()?).into())
+    }
+
+    /// Returns the CPU time of the last `run` or `close`.
+    pub(crate) fn cpu_ns(&mut self) -> BenchResult<u64> {
+        Ok(self.call("cpu")?.concat().parse()?)
+    }
+
+    /// Returns the bytes that the store has passed to write calls, and the bytes of the pages that it has dirtied.
+    pub(crate) fn bytes_written(&self) -> BenchResult<[u64; 2]> {
+        let text = fs::read_to_string(format!("/proc/{}/io", self.child.id()))?;
+        let counter = |name| {
+            let value = text.lines().find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok());
+            value.ok_or("the kernel has no I/O accounting")
+        };
+        Ok([counter("wchar: ")?.saturating_sub(self.response_bytes), counter("write_bytes: ")?])
+    }
+
+    pub(crate) fn was_killed(&mut self) -> bool {
+        matches!(self.child.try_wait(), Ok(Some(status)) if status.signal() == Some(Signal::KILL.as_raw()))
     }
 }
 

@@ -7,11 +7,11 @@
 mod fjall;
 mod lmdb;
 mod redb;
-mod sled;
+mod surrealkv;
 
 use std::process::ExitCode;
 
-use cairn_rivals::{Entrant, KeyEntrant};
+use cairn_rivals::Entrant;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -20,31 +20,18 @@ fn main() -> ExitCode {
     let rivals = [
         Entrant::new::<lmdb::LmdbStore>(
             "lmdb",
-            "LMDB through heed 0.23.1, defaults (fdatasync each commit), puts with APPEND",
-        ),
-        Entrant::new::<redb::RedbStore>(
-            "redb",
-            "redb 4.6.0, defaults (durability immediate, one-phase commit)",
-        ),
-        Entrant::new::<sled::SledStore>(
-            "sled",
-            "sled 1.0.0-alpha.124, defaults (zstd), flush after each batch",
-        ),
-        Entrant::new::<fjall::FjallStore>("fjall", "fjall 3.1.13, defaults (lz4), each batch with SyncData"),
-    ];
-    let key_rivals = [
-        KeyEntrant::new::<lmdb::LmdbStore>(
-            "lmdb",
             "LMDB through heed 0.23.1, default syncs, zero-copy reads; NORDAHEAD when large",
         ),
-        KeyEntrant::new::<redb::RedbStore>(
-            "redb",
-            "redb 4.6.0, durability immediate, one-phase commit, cache",
-        ),
-        KeyEntrant::new::<fjall::FjallStore>(
+        Entrant::new::<redb::RedbStore>("redb", "redb 4.6.0, durability immediate, one-phase commit, cache"),
+        Entrant::new::<fjall::FjallStore>(
             "fjall",
             "fjall 3.1.13, SyncData, default filters and LZ4, cache; memtable of half the cache when large",
         ),
+        Entrant::new::<surrealkv::SurrealStore>(
+            "surrealkv",
+            "surrealkv 1.4.0, durability immediate, all versions kept for ever, cache; memtable of half the cache \
+             when large",
+        ),
     ];
-    cairn_rivals::main(&rivals, &key_rivals)
+    cairn_rivals::main(&rivals)
 }

@@ -11,12 +11,16 @@ use std::process::Command;
 
 use cairn_mvcc::{Database, Transaction};
 
-use super::replay::serve;
-use crate::entrants::{self, BBOLT, CAIRN};
-use crate::store::{BenchResult, Key};
+use crate::replay::serve;
+use crate::{BenchResult, Key};
 
-pub(super) const SQLITE: &str = "sqlite";
-const ROCKSDB: &str = "rocksdb";
+pub(crate) const CAIRN: &str = "cairn";
+pub(crate) const BBOLT: &str = "bbolt";
+pub(crate) const SQLITE: &str = "sqlite";
+pub(crate) const ROCKSDB: &str = "rocksdb";
+
+/// A key with its new value, or with `None` for a deletion.
+pub type Write = (Key, Option<Vec<u8>>);
 
 /// What a rival's settings depend on.
 #[derive(Clone, Copy)]
@@ -31,14 +35,24 @@ pub trait KeyStore: Sized + Sync {
     /// Opens the store in `dir`, or creates it. A process calls this once.
     fn open(dir: &Path, tuning: Tuning) -> BenchResult<Self>;
 
-    /// Writes all pairs atomically. They are synced when it returns.
-    fn commit(&self, pairs: &[(Key, Vec<u8>)]) -> BenchResult<()>;
+    /// Applies all writes atomically. They are synced when it returns.
+    fn commit(&self, writes: &[Write]) -> BenchResult<()>;
 
-    /// Reads the newest value of a key.
-    fn get<R>(&self, key: &[u8], see: impl FnOnce(&[u8]) -> R) -> BenchResult<Option<R>>;
+    /// Reads the newest values of some keys from one snapshot, and calls `see` for each that exists.
+    fn get(&self, keys: &[Key], see: impl FnMut(&[u8], &[u8])) -> BenchResult<()>;
 
-    /// Reads at most `limit` pairs in key order.
+    /// Reads at most `limit` pairs in key order, in the store's fastest way.
     fn scan(&self, from: &[u8], limit: usize, see: impl FnMut(&[u8], &[u8])) -> BenchResult<()>;
+
+    /// Does the same through the store's iterator.
+    fn iterate(&self, from: &[u8], limit: usize, see: impl FnMut(&[u8], &[u8])) -> BenchResult<()> {
+        self.scan(from, limit, see)
+    }
+
+    /// Lets the store drop the values that were replaced or deleted so far.
+    fn discard_history(&self) -> BenchResult<()> {
+        Ok(())
+    }
 
     /// Writes what is only in the WAL to the data files, if dropping the store does not.
     fn flush(&self) -> BenchResult<()> {
@@ -52,48 +66,72 @@ pub trait KeyStore: Sized + Sync {
 }
 
 /// A store that is built into this binary.
-pub struct KeyEntrant {
+pub struct Entrant {
     name: &'static str,
     description: &'static str,
     serve: fn(&Path) -> BenchResult<()>,
 }
 
-impl KeyEntrant {
+impl Entrant {
     /// The description has the store's version and settings.
-    pub const fn new<S: KeyStore>(name: &'static str, description: &'static str) -> KeyEntrant {
-        KeyEntrant { name, description, serve: serve::<S> }
+    pub const fn new<S: KeyStore>(name: &'static str, description: &'static str) -> Entrant {
+        Entrant { name, description, serve: serve::<S> }
     }
 }
 
 /// A store that takes part, with the binary of its worker.
-pub(super) struct StoreBinary {
+pub(crate) struct StoreBinary {
     pub name: &'static str,
     pub description: String,
     pub path: PathBuf,
 }
 
-static DATABASE: KeyEntrant =
-    KeyEntrant::new::<Database>(CAIRN, "Database with its defaults, never compacted");
+static DATABASE: Entrant =
+    Entrant::new::<Database>(CAIRN, "Database with its defaults, compacted only in churn");
 
 impl KeyStore for Database {
     fn open(dir: &Path, _: Tuning) -> BenchResult<Database> {
         Ok(Database::open(dir)?)
     }
 
-    fn commit(&self, pairs: &[(Key, Vec<u8>)]) -> BenchResult<()> {
+    fn commit(&self, writes: &[Write]) -> BenchResult<()> {
         let mut transaction = Transaction::new();
-        for (key, value) in pairs {
-            transaction.put(key, value);
+        for (key, value) in writes {
+            match value {
+                Some(value) => transaction.put(key, value),
+                None => transaction.delete(key),
+            };
         }
         Database::commit(self, &transaction)?;
         Ok(())
     }
 
-    fn get<R>(&self, key: &[u8], see: impl FnOnce(&[u8]) -> R) -> BenchResult<Option<R>> {
-        Ok(self.get_with(key, see)?)
+    fn get(&self, keys: &[Key], mut see: impl FnMut(&[u8], &[u8])) -> BenchResult<()> {
+        if let [key] = keys {
+            self.get_with(key, |value| see(key, value))?;
+            return Ok(());
+        }
+        let snapshot = self.snapshot();
+        for key in keys {
+            snapshot.get_with(key, |value| see(key, value))?;
+        }
+        Ok(())
     }
 
-    fn scan(&self, from: &[u8], limit: usize, mut see: impl FnMut(&[u8], &[u8])) -> BenchResult<()> {
+    fn scan(&self, from: &[u8], mut limit: usize, mut see: impl FnMut(&[u8], &[u8])) -> BenchResult<()> {
+        self.snapshot().scan(from.., |key, value| {
+            see(key, value);
+            limit -= 1;
+            limit > 0
+        })?;
+        Ok(())
+    }
+
+    fn discard_history(&self) -> BenchResult<()> {
+        Ok(Database::compact(self, self.revision())?)
+    }
+
+    fn iterate(&self, from: &[u8], limit: usize, mut see: impl FnMut(&[u8], &[u8])) -> BenchResult<()> {
         for entry in self.range(from..).take(limit) {
             let entry = entry?;
             see(entry.key(), entry.value());
@@ -103,14 +141,14 @@ impl KeyStore for Database {
 }
 
 /// Runs the worker of a built-in store.
-pub(crate) fn work(rivals: &[KeyEntrant], name: &str) -> BenchResult<()> {
+pub(crate) fn work(rivals: &[Entrant], name: &str) -> BenchResult<()> {
     let entrant = rivals.iter().chain([&DATABASE]).find(|entrant| entrant.name == name);
     let entrant = entrant.ok_or_else(|| format!("no store {name:?}"))?;
     (entrant.serve)(&std::path::absolute(name)?)
 }
 
 /// Returns Cairn, and the rivals that are wanted and installed.
-pub(super) fn choose(rivals: &[KeyEntrant], only: &[String], out: &Path) -> BenchResult<Vec<StoreBinary>> {
+pub(crate) fn choose(rivals: &[Entrant], only: &[String], out: &Path) -> BenchResult<Vec<StoreBinary>> {
     let is_wanted = |name: &str| only.is_empty() || only.iter().any(|only| only == name);
     let mut stores = Vec::new();
     for entrant in [&DATABASE].into_iter().chain(rivals.iter().filter(|rival| is_wanted(rival.name))) {
@@ -125,19 +163,32 @@ pub(super) fn choose(rivals: &[KeyEntrant], only: &[String], out: &Path) -> Benc
         }
     }
     match only.iter().find(|only| stores.iter().all(|store| store.name != **only)) {
-        Some(unknown) => Err(format!("no store {unknown:?}; `keys --help` names them").into()),
+        Some(unknown) => Err(format!("no store {unknown:?}; `--help` names them").into()),
         None => Ok(stores),
     }
 }
 
 fn build(name: &'static str, out: &Path) -> BenchResult<StoreBinary> {
     let path = match name {
-        BBOLT => entrants::bbolt(out)?.program.expect("bbolt has a binary of its own").canonicalize()?,
+        BBOLT => build_bbolt(out)?,
         SQLITE => build_native(name, "sqlite3", out)?,
         _ => build_native(name, "rocksdb", out)?,
     };
-    let description = output_of(Command::new(&path).arg("keys-settings"))?;
+    let description = output_of(Command::new(&path).arg("settings"))?;
     Ok(StoreBinary { name, description, path })
+}
+
+/// `CAIRN_RIVALS_BBOLT` names a worker that is built already.
+fn build_bbolt(out: &Path) -> BenchResult<PathBuf> {
+    if let Some(binary) = std::env::var_os("CAIRN_RIVALS_BBOLT") {
+        return Ok(fs::canonicalize(binary)?);
+    }
+    let binary = out.join(BBOLT);
+    let mut go = Command::new("go");
+    go.args(["build", "-trimpath", "-o"]).arg(&binary).arg(".");
+    go.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(BBOLT));
+    output_of(&mut go).map_err(|error| format!("it needs Go: {error}"))?;
+    Ok(binary)
 }
 
 fn build_native(name: &str, library: &str, out: &Path) -> BenchResult<PathBuf> {

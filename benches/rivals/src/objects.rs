@@ -9,10 +9,10 @@ use std::fs;
 
 use prost::Message;
 
-use crate::store::BenchResult;
+use crate::BenchResult;
 
 #[derive(Clone)]
-pub(super) struct Objects(pub Vec<Vec<u8>>);
+pub(crate) struct Objects(pub Vec<Vec<u8>>);
 
 #[derive(Message)]
 struct RangeResponse {
@@ -27,7 +27,7 @@ struct KeyValue {
 }
 
 impl Objects {
-    pub(super) fn read(path: &str) -> BenchResult<Objects> {
+    pub(crate) fn read(path: &str) -> BenchResult<Objects> {
         let response = RangeResponse::decode(fs::read(path)?.as_slice())?;
         if response.kvs.is_empty() {
             return Err("the file has no values".into());

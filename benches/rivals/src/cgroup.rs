@@ -8,14 +8,14 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::store::BenchResult;
+use crate::BenchResult;
 
 const ROOT: &str = "/sys/fs/cgroup";
 
-pub(super) struct MemoryCgroup(PathBuf);
+pub(crate) struct MemoryCgroup(PathBuf);
 
 impl MemoryCgroup {
-    pub(super) fn create(store: &str, limit_bytes: u64) -> BenchResult<MemoryCgroup> {
+    pub(crate) fn create(store: &str, limit_bytes: u64) -> BenchResult<MemoryCgroup> {
         let own = fs::read_to_string("/proc/self/cgroup")?;
         let v1 = own.lines().find_map(|line| line.split_once(":memory:/"));
         let v2 = own.lines().find_map(|line| line.strip_prefix("0::/")).map(Path::new);
@@ -40,7 +40,7 @@ impl MemoryCgroup {
         Ok(cgroup)
     }
 
-    pub(super) fn add(&self, pid: u32) -> BenchResult<()> {
+    pub(crate) fn add(&self, pid: u32) -> BenchResult<()> {
         Ok(fs::write(self.0.join("cgroup.procs"), pid.to_string())?)
     }
 }

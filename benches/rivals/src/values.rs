@@ -2,68 +2,83 @@
 //! The stored keys and values.
 //!
 //! Holds     a value is the first 8 bytes of its key, the number of a body, its own length, and the rest of that body.
-//!           So a reader can validate it while other threads overwrite it.
+//!           So a reader can validate it while other threads overwrite it. Only the empty values lack all that.
 //! Never     uses an object twice, which would flatter compression.
 
-use super::Settings;
-use crate::store::Key;
-use crate::work::Rng;
+use cairn_engine::random::SplitMix;
 
-pub(super) const ID_BYTES: usize = 8;
-pub(super) const LENGTH_AT: usize = ID_BYTES + size_of::<u32>();
-pub(super) const HEADER_BYTES: usize = LENGTH_AT + size_of::<u32>();
+use crate::Key;
+use crate::settings::Settings;
+
+pub(crate) const ID_BYTES: usize = 8;
+pub(crate) const LENGTH_AT: usize = ID_BYTES + size_of::<u32>();
+pub(crate) const HEADER_BYTES: usize = LENGTH_AT + size_of::<u32>();
 /// Far more than a compressed block or a dictionary, and little of a worker's memory limit.
 const RANDOM_POOL_BYTES: u64 = 4 << 20;
 const LARGE_TO_MEMORY: u64 = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum DataSet {
+pub(crate) enum DataSet {
     Random,
     Json,
     /// Those of the flag `--objects`.
     Objects,
+    /// Small values under ascending keys.
+    Queue,
+    Small,
+    Empty,
     Large,
 }
 
 impl DataSet {
-    pub(super) fn records(self, settings: &Settings) -> u64 {
+    pub(crate) fn records(self, settings: &Settings) -> u64 {
         match self {
             DataSet::Random => settings.records,
             DataSet::Json => settings.json_records,
             DataSet::Objects => settings.objects().len() as u64,
+            DataSet::Queue => settings.batch,
+            DataSet::Small | DataSet::Empty => settings.small_records,
             DataSet::Large => LARGE_TO_MEMORY * (settings.memory_mib << 20) / self.record_bytes(settings),
         }
     }
 
-    pub(super) fn body_count(self, settings: &Settings) -> u64 {
-        if self.is_compressible() { self.records(settings) } else { RANDOM_POOL_BYTES / settings.value_bytes }
+    pub(crate) fn body_count(self, settings: &Settings) -> u64 {
+        if self.is_compressible() {
+            return self.records(settings);
+        }
+        RANDOM_POOL_BYTES.checked_div(self.stride(settings) as u64).unwrap_or(1)
     }
 
-    pub(super) fn is_compressible(self) -> bool {
+    pub(crate) fn is_compressible(self) -> bool {
         matches!(self, DataSet::Json | DataSet::Objects)
     }
 
     /// Returns the distance between two bodies, which is the length of the longest value.
-    pub(super) fn stride(self, settings: &Settings) -> usize {
+    pub(crate) fn stride(self, settings: &Settings) -> usize {
         match self {
             DataSet::Objects => HEADER_BYTES + settings.objects().iter().map(Vec::len).max().unwrap_or(0),
-            _ => settings.value_bytes as usize,
+            DataSet::Queue | DataSet::Small => settings.small_value_bytes as usize,
+            DataSet::Empty => 0,
+            DataSet::Random | DataSet::Json | DataSet::Large => settings.value_bytes as usize,
         }
     }
 
     /// Returns the mean size of a key with its value.
-    pub(super) fn record_bytes(self, settings: &Settings) -> u64 {
+    pub(crate) fn record_bytes(self, settings: &Settings) -> u64 {
         let objects = settings.objects();
         let value_bytes = match self {
             DataSet::Objects => HEADER_BYTES + objects.iter().map(Vec::len).sum::<usize>() / objects.len(),
-            _ => settings.value_bytes as usize,
+            _ => self.stride(settings),
         };
         (size_of::<Key>() + value_bytes) as u64
     }
 
     /// Returns all bodies, each padded to the stride.
-    pub(super) fn generate_bodies(self, settings: &Settings) -> Vec<u8> {
+    pub(crate) fn generate_bodies(self, settings: &Settings) -> Vec<u8> {
         let stride = self.stride(settings);
+        if stride == 0 {
+            return Vec::new();
+        }
         let mut rng = Rng::new(1);
         let mut bodies = Vec::new();
         for number in 0..self.body_count(settings) as usize {
@@ -95,14 +110,14 @@ impl DataSet {
 
 /// Returns the length that the header of a value or a body states.
 #[inline]
-pub(super) fn stated_length(value: &[u8]) -> Option<usize> {
+pub(crate) fn stated_length(value: &[u8]) -> Option<usize> {
     let length = value.get(LENGTH_AT..)?.first_chunk()?;
     Some(u32::from_le_bytes(*length) as usize)
 }
 
 /// Returns the key of an id. Keys sort as their ids do.
 #[inline]
-pub(super) fn key(id: u64) -> Key {
+pub(crate) fn key(id: u64) -> Key {
     let tail = id.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (u128::from(id) << 64 | u128::from(tail)).to_be_bytes()
 }
@@ -133,4 +148,21 @@ fn generate_object(rng: &mut Rng) -> String {
         rng.below(256),
         app = APPS[rng.below(APPS.len() as u64) as usize],
     )
+}
+
+/// Random numbers, the same in every run.
+pub(crate) struct Rng(SplitMix);
+
+impl Rng {
+    pub(crate) fn new(seed: u64) -> Rng {
+        Rng(SplitMix::new(seed))
+    }
+
+    pub(crate) fn next(&mut self) -> u64 {
+        self.0.next_u64()
+    }
+
+    pub(crate) fn below(&mut self, end: u64) -> u64 {
+        ((u128::from(self.next()) * u128::from(end)) >> 64) as u64
+    }
 }
