@@ -32,7 +32,7 @@ use crate::error::Result;
 use crate::failpoints::failpoint;
 use crate::fold::{CheckpointBuild, FoldAt, FoldContext, join};
 use crate::format::slot::{self, CommitSlot};
-use crate::io::{Budget, FileSystemKind, Progress};
+use crate::io::{Budget, Progress};
 use crate::marks::hit;
 use crate::mutants::planted;
 use crate::options::Options;
@@ -133,7 +133,11 @@ impl Checkpointer {
         written: VecDeque<WrittenSlot>,
         confirmed: u64,
     ) -> Self {
-        let hole_unit_bytes = FileSystemKind::of(file.path()).extent_bytes().unwrap_or(PAGE_BYTES as u64);
+        #[cfg(target_os = "linux")]
+        let extent_bytes = crate::io::FileSystemKind::of(file.path()).extent_bytes();
+        #[cfg(not(target_os = "linux"))]
+        let extent_bytes: Option<u64> = None;
+        let hole_unit_bytes = extent_bytes.unwrap_or(PAGE_BYTES as u64);
         Checkpointer {
             uuid,
             hole_unit_pages: hole_unit_bytes / PAGE_BYTES as u64,

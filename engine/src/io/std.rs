@@ -1,40 +1,29 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Real files.
+//! Real files on Linux: `portable.rs`, and the calls that only Linux has.
 //!
 //! Owns      the descriptors, and the loops over short and interrupted transfers.
 //! Holds     1. one descriptor a file for cached writes and syncs, so no other one can consume its error;
 //!           2. each request makes one sync call: an error is returned, never retried;
-//!           3. files that it makes can be read only by their owner (S28);
-//!           4. only a store or a WAL asks for a file that must be new, so this tells btrfs to overwrite it in place.
+//!           3. only a store or a WAL asks for a file that must be new, so this tells btrfs to overwrite it in place.
 //! Never     buffers data, or closes a file with unsynced writes before its owner drops it.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::File;
 use std::io::{self, IoSlice};
 use std::num::NonZeroU64;
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
-use rustix::fs::{Advice, FallocateFlags, FlockOperation};
-use rustix::io::Errno;
+use rustix::fs::{Advice, FallocateFlags};
 
 use super::aligned::DIRECT_ALIGN;
-use super::fallback::{self, Fallback, unless_refused};
+use super::fallback::{Fallback, unless_refused};
 use super::file_system::{BTRFS_EXTENT_BYTES, FileSystemKind, disable_copy_on_write};
-use super::new_file::parent_of;
-use super::{
-    AlignedBuffer, DiskSpace, FileLock, MapView, OpenHow, VFile, Vfs, descriptors, direct, map, sys,
-};
+use super::portable::{PortableFile, PortableVfs, create_dir, interruptible};
+use super::{AlignedBuffer, DiskSpace, FileLock, MapView, OpenHow, VFile, Vfs, direct, map, sys};
 
 /// Buffers given to one `pwritev`. The kernel's own limit is 1024.
 const WRITE_SLICES_MAX: usize = 512;
-
-/// The modes of new files and directories. A umask can only remove permissions.
-const FILE_MODE: u32 = 0o600;
-/// A tool that only asks whether a store is in use holds its lock for a moment.
-const LOCK_PAUSE: std::time::Duration = std::time::Duration::from_millis(2);
-const LOCK_PAUSES_MAX: u32 = 10;
-const DIR_MODE: u32 = 0o700;
 
 /// The file system of the machine.
 #[derive(Clone, Copy, Debug, Default)]
@@ -42,23 +31,21 @@ pub struct StdVfs;
 
 #[derive(Debug)]
 struct StdFile {
-    file: File,
+    plain: PortableFile,
     path: PathBuf,
     direct_reader: direct::DirectFile,
     direct_writer: direct::DirectWriter,
     file_system: OnceLock<FileSystemKind>,
-    /// The directory of a new file, so that a sync of its name needs no further descriptor.
-    _dir: Option<Arc<File>>,
 }
 
 impl StdFile {
     fn is_on_btrfs(&self) -> bool {
-        *self.file_system.get_or_init(|| FileSystemKind::of_file(&self.file)) == FileSystemKind::Btrfs
+        *self.file_system.get_or_init(|| FileSystemKind::of_file(&self.plain.file)) == FileSystemKind::Btrfs
     }
 
     fn reserve_space(&self, mut offset: u64, bytes: u64) -> io::Result<()> {
         let fallocate = |offset, bytes| {
-            interruptible(|| rustix::fs::fallocate(&self.file, FallocateFlags::empty(), offset, bytes))
+            interruptible(|| rustix::fs::fallocate(&self.plain.file, FallocateFlags::empty(), offset, bytes))
         };
         if !self.is_on_btrfs() {
             return fallocate(offset, bytes);
@@ -73,12 +60,12 @@ impl StdFile {
     }
 
     fn drop_clean_pages(&self, offset: u64, bytes: Option<NonZeroU64>) -> io::Result<()> {
-        Ok(rustix::fs::fadvise(&self.file, offset, bytes, Advice::DontNeed)?)
+        Ok(rustix::fs::fadvise(&self.plain.file, offset, bytes, Advice::DontNeed)?)
     }
 
     /// Reads past the page cache. Returns `false` if the system refuses this for the file or the range.
     fn read_direct(&self, bytes: &mut [u8], offset: u64) -> io::Result<bool> {
-        let Some(file) = self.direct_reader.get(&self.file, OpenHow::Read) else { return Ok(false) };
+        let Some(file) = self.direct_reader.get(&self.plain.file, OpenHow::Read) else { return Ok(false) };
         let read = if bytes.as_ptr().addr().is_multiple_of(DIRECT_ALIGN) {
             file.read_exact_at(bytes, offset)
         } else {
@@ -96,159 +83,70 @@ impl StdFile {
     }
 }
 
-/// Makes the name of a directory durable by a sync of its parent. This user may have no access to the parent, or its
-/// file system may not sync directories. Then the whole file system of the directory is synced.
-fn sync_name(path: &Path) -> io::Result<()> {
-    let parent = match path.parent() {
-        None => return Ok(()),
-        Some(parent) if parent.as_os_str().is_empty() => Path::new("."),
-        Some(parent) => parent,
-    };
-    match StdVfs.sync_dir(parent) {
-        Err(e) if matches!(Errno::from_io_error(&e), Some(Errno::ACCESS | Errno::PERM | Errno::INVAL)) => {
-            Ok(rustix::fs::syncfs(File::open(path)?)?)
-        }
-        Err(e) => Err(io::Error::new(e.kind(), format!("sync {}: {e}", parent.display()))),
-        Ok(()) => Ok(()),
-    }
-}
-
-/// A descriptor under `flock`.
-#[derive(Debug)]
-struct StdLock(File);
-
-impl FileLock for StdLock {}
-
-impl Drop for StdLock {
-    /// Closing is not enough. A child that another thread has just forked shares the lock until it executes a program.
-    fn drop(&mut self) {
-        // If this fails, the lock still ends with its last descriptor.
-        rustix::fs::flock(&self.0, FlockOperation::Unlock).ok();
-    }
-}
-
 impl Vfs for StdVfs {
-    fn absolute(&self, path: &Path) -> PathBuf {
-        // Without a working directory, the first use of the path reports the error.
-        std::env::current_dir().unwrap_or_default().join(path)
-    }
-
     fn open(&self, path: &Path, how: OpenHow) -> io::Result<Arc<dyn VFile>> {
-        let mut options = OpenOptions::new();
-        options.read(true).write(how != OpenHow::Read).mode(FILE_MODE);
-        match how {
-            OpenHow::Read | OpenHow::ReadWrite => &mut options,
-            OpenHow::Create => options.create(true),
-            OpenHow::CreateNew => options.create_new(true),
-        };
-        let dir = if how == OpenHow::CreateNew { descriptors::keep_dir(parent_of(path))? } else { None };
         let file = StdFile {
-            file: options.open(path)?,
+            plain: PortableFile::open(path, how)?,
             path: path.to_path_buf(),
             direct_reader: Default::default(),
             direct_writer: Default::default(),
             file_system: OnceLock::new(),
-            _dir: dir,
         };
         if how == OpenHow::CreateNew && file.is_on_btrfs() {
             // The file works without this, and `inspect_files` names it then.
-            disable_copy_on_write(&file.file).ok();
+            disable_copy_on_write(&file.plain.file).ok();
         }
         Ok(Arc::new(file))
     }
 
+    fn create_dir(&self, path: &Path) -> io::Result<()> {
+        create_dir(path, |path, _| Ok(rustix::fs::syncfs(File::open(path)?)?))
+    }
+
+    fn absolute(&self, path: &Path) -> PathBuf {
+        PortableVfs.absolute(path)
+    }
+
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        fs::rename(from, to)
+        PortableVfs.rename(from, to)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        fs::remove_file(path)
+        PortableVfs.remove(path)
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        rustix::fs::fsync(descriptors::open_dir(path)?)?;
-        Ok(())
+        PortableVfs.sync_dir(path)
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<PathBuf>> {
-        let mut paths = Vec::new();
-        for entry in fs::read_dir(path)? {
-            let entry = entry?;
-            if !entry.file_type()?.is_dir() {
-                paths.push(entry.path());
-            }
-        }
-        paths.sort();
-        Ok(paths)
-    }
-
-    fn create_dir(&self, path: &Path) -> io::Result<()> {
-        let create = |path: &Path| DirBuilder::new().mode(DIR_MODE).create(path);
-        match create(path) {
-            Ok(()) => {}
-            Err(e) if e.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => {}
-            Err(e) if e.kind() == io::ErrorKind::NotFound => {
-                let parent = path.parent().ok_or(e)?;
-                self.create_dir(parent)?;
-                create(path)?;
-            }
-            Err(e) => return Err(e),
-        }
-        // An existing directory is synced too, because the process that made it may have ended before this sync.
-        sync_name(path)
+        PortableVfs.list(path)
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        path.try_exists()
+        PortableVfs.exists(path)
     }
 
     fn identity_of(&self, path: &Path) -> io::Result<Option<u64>> {
-        Ok(Some(identity(&fs::metadata(path)?)))
+        PortableVfs.identity_of(path)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
-        let is_file = !path.is_dir();
-        let file = OpenOptions::new()
-            .read(true)
-            .write(is_file)
-            .create(is_file)
-            .truncate(false)
-            .mode(FILE_MODE)
-            .open(path)?;
-        let mut pauses = 0;
-        while let Err(error) =
-            interruptible(|| rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive))
-        {
-            if error.kind() != io::ErrorKind::WouldBlock || pauses == LOCK_PAUSES_MAX {
-                return Err(error);
-            }
-            pauses += 1;
-            std::thread::sleep(LOCK_PAUSE);
-        }
-        Ok(Box::new(StdLock(file)))
+        PortableVfs.lock(path)
+    }
+
+    fn lock_shared(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
+        PortableVfs.lock_shared(path)
     }
 
     fn room(&self, path: &Path) -> io::Result<Option<DiskSpace>> {
-        let found = rustix::fs::statvfs(path).map_err(io::Error::from);
-        let Some(found) = unless_refused(Fallback::Statfs, "statfs", found)? else { return Ok(None) };
-        // Some network file systems report no size.
-        if found.f_blocks == 0 {
-            fallback::record(
-                Fallback::Statfs,
-                format_args!("the file system of {} has no size", path.display()),
-            );
-            return Ok(None);
-        }
-        Ok(Some(DiskSpace {
-            free_bytes: found.f_bavail.saturating_mul(found.f_frsize),
-            total_bytes: found.f_blocks.saturating_mul(found.f_frsize),
-        }))
+        PortableVfs.room(path)
     }
 }
 
 impl VFile for StdFile {
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
-        self.file.read_exact_at(bytes, offset)
+        self.plain.read_at(bytes, offset)
     }
 
     fn read_medium(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
@@ -262,7 +160,7 @@ impl VFile for StdFile {
 
     fn read_uncached(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
         // A file that cannot be mapped does not tell what is in the cache.
-        let absent = map::absent_in_file(&self.file, offset, bytes.len());
+        let absent = map::absent_in_file(&self.plain.file, offset, bytes.len());
         if !absent.as_ref().is_ok_and(Vec::is_empty) && self.read_direct(bytes, offset)? {
             return Ok(());
         }
@@ -279,16 +177,16 @@ impl VFile for StdFile {
     }
 
     fn write_at(&self, bytes: &[IoSlice<'_>], offset: u64) -> io::Result<()> {
-        write_whole(bytes, offset, |slices, at| Ok(rustix::io::pwritev(&self.file, slices, at)?))
+        write_whole(bytes, offset, |slices, at| Ok(rustix::io::pwritev(&self.plain.file, slices, at)?))
     }
 
     fn write_behind(&self, offset: u64, bytes: u64) -> io::Result<()> {
-        let begun = sys::begin_writeback(&self.file, offset, bytes);
+        let begun = sys::begin_writeback(&self.plain.file, offset, bytes);
         unless_refused(Fallback::SyncFileRange, "sync_file_range", begun).map(drop)
     }
 
     fn write_direct(&self, bytes: &[IoSlice<'_>], offset: u64) -> io::Result<()> {
-        if self.direct_writer.write(&self.file, bytes, offset)? {
+        if self.direct_writer.write(&self.plain.file, bytes, offset)? {
             Ok(())
         } else {
             self.write_at(bytes, offset)
@@ -296,26 +194,23 @@ impl VFile for StdFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        // An interrupted fdatasync has not reported on the data yet, so a second call hides no error.
-        interruptible(|| rustix::fs::fdatasync(&self.file))
+        self.plain.sync_data()
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.file.set_len(len)
+        self.plain.set_len(len)
     }
 
     fn size(&self) -> io::Result<u64> {
-        Ok(self.file.metadata()?.len())
+        self.plain.size()
     }
 
     fn allocated_bytes(&self) -> io::Result<Option<u64>> {
-        // Some network file systems report no blocks at all.
-        let blocks = self.file.metadata()?.blocks();
-        Ok((blocks > 0).then_some(blocks * 512))
+        self.plain.allocated_bytes()
     }
 
     fn identity(&self) -> io::Result<Option<u64>> {
-        Ok(Some(identity(&self.file.metadata()?)))
+        self.plain.identity()
     }
 
     fn allocate(&self, offset: u64, bytes: u64) -> io::Result<()> {
@@ -326,7 +221,7 @@ impl VFile for StdFile {
 
     fn punch(&self, offset: u64, bytes: u64) -> io::Result<()> {
         let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        let punched = interruptible(|| rustix::fs::fallocate(&self.file, flags, offset, bytes));
+        let punched = interruptible(|| rustix::fs::fallocate(&self.plain.file, flags, offset, bytes));
         unless_refused(Fallback::PunchHole, "fallocate", punched)?.ok_or(io::ErrorKind::Unsupported.into())
     }
 
@@ -336,24 +231,7 @@ impl VFile for StdFile {
     }
 
     fn map(&self, reserve: u64) -> io::Result<Option<MapView>> {
-        MapView::new(&self.file, &self.path, reserve).map(Some)
-    }
-}
-
-fn identity(metadata: &fs::Metadata) -> u64 {
-    // A file system reuses the numbers of inodes. The number of the device may change at a restart.
-    let born = metadata.created().ok().and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
-    let born_ns = born.map_or(0, |born| born.as_nanos() as u64);
-    crate::random::mix(metadata.ino()) ^ born_ns
-}
-
-/// Retries the call as long as signals interrupt it.
-fn interruptible(mut call: impl FnMut() -> rustix::io::Result<()>) -> io::Result<()> {
-    loop {
-        match call() {
-            Err(Errno::INTR) => {}
-            done => return Ok(done?),
-        }
+        MapView::new(&self.plain.file, &self.path, reserve).map(Some)
     }
 }
 
@@ -384,6 +262,8 @@ fn write_whole(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::io::portable::{DIR_MODE, FILE_MODE};
+    use std::fs;
     use std::os::unix::fs::PermissionsExt as _;
 
     /// Runs `write_whole` with "abc", "", "defgh" at offset 10 and scripted results. Returns the bytes written.
@@ -486,15 +366,20 @@ mod tests {
 
     #[test]
     fn files_do_what_the_trait_says() {
+        check_files(&StdVfs);
+        check_files(&PortableVfs);
+    }
+
+    fn check_files(vfs: &dyn Vfs) {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let deep = dir.path().join("a/b/c");
-        StdVfs.create_dir(&deep).expect("with parents");
-        StdVfs.create_dir(&deep).expect("again is fine");
+        vfs.create_dir(&deep).expect("with parents");
+        vfs.create_dir(&deep).expect("again is fine");
         let path = deep.join("x");
-        let file = StdVfs.open(&path, OpenHow::CreateNew).expect("new");
+        let file = vfs.open(&path, OpenHow::CreateNew).expect("new");
         let mode = |path: &Path| fs::metadata(path).expect("made").permissions().mode() & 0o777;
         assert_eq!((mode(&deep), mode(&path)), (DIR_MODE, FILE_MODE));
-        assert!(StdVfs.open(&path, OpenHow::CreateNew).is_err());
+        assert!(vfs.open(&path, OpenHow::CreateNew).is_err());
         file.write_at(&[IoSlice::new(b"he"), IoSlice::new(b"llo")], 3).expect("write");
         file.sync_data().expect("sync");
         let mut bytes = [9; 8];
@@ -515,11 +400,11 @@ mod tests {
             Err(e) => assert_eq!(e.kind(), io::ErrorKind::Unsupported),
         }
         file.drop_cache().expect("advice");
-        StdVfs.rename(&path, &deep.join("y")).expect("rename");
-        StdVfs.sync_dir(&deep).expect("sync");
-        assert_eq!(StdVfs.list(&deep).expect("list"), [deep.join("y")]);
-        assert!(!StdVfs.exists(&path).expect("exists"));
-        StdVfs.remove(&deep.join("y")).expect("remove");
-        assert!(StdVfs.list(&deep).expect("list").is_empty());
+        vfs.rename(&path, &deep.join("y")).expect("rename");
+        vfs.sync_dir(&deep).expect("sync");
+        assert_eq!(vfs.list(&deep).expect("list"), [deep.join("y")]);
+        assert!(!vfs.exists(&path).expect("exists"));
+        vfs.remove(&deep.join("y")).expect("remove");
+        assert!(vfs.list(&deep).expect("list").is_empty());
     }
 }

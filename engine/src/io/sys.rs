@@ -16,8 +16,8 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicPtr, AtomicUsize, Ordering};
 use std::{fmt, io, mem, ptr};
 
-#[cfg(not(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64"))))]
-compile_error!("Cairn runs on Linux on x86_64 and aarch64: its file and mapping calls exist there alone");
+#[cfg(not(all(unix, any(target_arch = "x86_64", target_arch = "aarch64"))))]
+compile_error!("the engine needs a Unix system on x86_64 or aarch64");
 
 /// Exit code after a `SIGBUS` in a mapped file: the disk failed, or another process truncated the file.
 pub const SIGBUS_EXIT_CODE: i32 = 74;
@@ -38,6 +38,7 @@ pub fn kernel_page_bytes() -> u64 {
 
 /// Asks the kernel to start writing the range of `file` to the disk. The call does not wait, so it does not consume
 /// the error of an earlier write that the next sync must report.
+#[cfg(target_os = "linux")]
 pub(super) fn begin_writeback(file: &File, offset: u64, bytes: u64) -> io::Result<()> {
     let range = |n: u64| libc::off64_t::try_from(n).map_err(|_| io::Error::from(io::ErrorKind::InvalidInput));
     let offset = range(offset)?;
@@ -51,6 +52,7 @@ pub(super) fn begin_writeback(file: &File, offset: u64, bytes: u64) -> io::Resul
 
 /// Sets the lowest bit of each byte of `pages` if that kernel page, counted from `start`, is in memory. `start` is the
 /// beginning of a page. The call loads nothing.
+#[cfg(target_os = "linux")]
 pub(super) fn find_resident(start: *const u8, pages: &mut [u8]) -> io::Result<()> {
     let bytes = pages.len() * kernel_page_bytes() as usize;
     // SAFETY: the kernel writes one byte for each page of the range, and `pages` has that many. It does not access
@@ -64,6 +66,7 @@ pub(super) fn find_resident(start: *const u8, pages: &mut [u8]) -> io::Result<()
 /// Returns whether a seccomp filter kills this process if it calls `mincore`. systemd's `@system-service` does.
 ///
 /// An unprivileged process cannot read its filter, and cannot catch the kill. So a child process tries the call.
+#[cfg(target_os = "linux")]
 pub(super) fn is_mincore_fatal() -> io::Result<bool> {
     if !may_have_seccomp_filter() {
         return Ok(false);
@@ -94,6 +97,7 @@ pub(super) fn is_mincore_fatal() -> io::Result<bool> {
     Ok(status != 0)
 }
 
+#[cfg(target_os = "linux")]
 fn may_have_seccomp_filter() -> bool {
     // SAFETY: the call takes plain numbers, and changes nothing.
     let mode = unsafe { libc::prctl(libc::PR_GET_SECCOMP, NO_ARG, NO_ARG, NO_ARG, NO_ARG) };
@@ -103,6 +107,7 @@ fn may_have_seccomp_filter() -> bool {
 }
 
 /// Returns true if a snapshot or another file also has the first block of `file`.
+#[cfg(target_os = "linux")]
 pub(super) fn is_first_block_shared(file: &File) -> io::Result<bool> {
     /// `struct fiemap` of `linux/fiemap.h`, followed by one `struct fiemap_extent`.
     #[repr(C)]

@@ -58,6 +58,11 @@ pub trait Vfs: Send + Sync + fmt::Debug {
     /// another holder has the lock, in this process or another. A `Database` also asks for the lock of its directory,
     /// and ignores any other error of that call.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>>;
+    /// Takes a lock on the existing file or directory `path` that only other shared locks may have too. It needs no
+    /// permission to write. The default is exclusive, and does need it.
+    fn lock_shared(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
+        self.lock(path)
+    }
     /// Returns a name for `path` that does not depend on the working directory, if this file system has one.
     fn absolute(&self, path: &Path) -> PathBuf {
         path.to_owned()
