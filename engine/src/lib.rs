@@ -119,7 +119,7 @@ pub use {
     readahead::load_together,
     recheck::rechecking,
     recover::{RecoveryReport, lock as lock_store},
-    schema::{AppendKey, DICTIONARIES, Schema, TREES_MAX},
+    schema::{AppendKey, DICTIONARIES, FEATURES, Schema, TREES_MAX},
     scrub::{Damage, Scrub, ScrubStep},
     shrink::{ShrinkStep, ShrinkUrgency},
     stats::Stats,

@@ -45,7 +45,7 @@ pub(crate) const FILE_NAME: &str = "engine.db";
 const TEMP_NAME: &str = "engine.db.tmp";
 
 /// The process that has locked this file owns the directory.
-const LOCK_NAME: &str = "LOCK";
+pub(crate) const LOCK_NAME: &str = "LOCK";
 
 /// The result of opening a store.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -64,12 +64,26 @@ pub type Schema = &'static [TreeDef];
 pub const DICTIONARIES: TreeDef =
     TreeDef { id: 255, name: "dict", kind: TreeKind::Ordered, leaf_pages: 1, weight: |_, _| 1 };
 
+/// The owner lists here what its data use that older builds cannot read. A checkpoint names this tree only once it has an
+/// entry, and is then of format 3. An older build refuses it for the unknown tree, instead of reporting corruption.
+pub const FEATURES: TreeDef =
+    TreeDef { id: 254, name: "features", kind: TreeKind::Ordered, leaf_pages: 1, weight: |_, _| 1 };
+
 /// The index in the schema of the tree whose values may be compressed.
 pub(crate) const COMPRESSED_TREE: usize = 0;
 
 /// A schema from before format 2 may use the id for a tree of its own, so the name counts too.
 fn is_dictionaries(tree: &TreeDef) -> bool {
     tree.id == DICTIONARIES.id && tree.name == DICTIONARIES.name
+}
+
+pub(crate) fn is_features(tree: &TreeDef) -> bool {
+    tree.id == FEATURES.id && tree.name == FEATURES.name
+}
+
+/// Returns false for an empty tree that older builds lack. Leaving it out lets them read the store.
+pub(crate) fn is_listed(tree: &TreeDef, root: &TreeRoot) -> bool {
+    root.ptr.is_some() || !(is_dictionaries(tree) || is_features(tree))
 }
 
 /// Identifies the current content of a data directory. It is drawn at random when a store is created or a snapshot is
@@ -133,12 +147,11 @@ impl ResolvedSchema {
         self.dictionary_tree
     }
 
-    /// Returns the roots with the ids of their trees, as a slot or a snapshot lists them. An empty tree of dictionaries
-    /// is left out, so that builds without it can read the store.
+    /// Returns the roots with the ids of their trees, as a slot or a snapshot lists them.
     pub(crate) fn directory(&self, roots: &[TreeRoot]) -> Vec<(u8, TreeRoot)> {
         assert_eq!(roots.len(), self.schema.len(), "each tree has a root");
         let trees = self.schema.iter().zip(roots);
-        let listed = trees.filter(|(tree, root)| root.ptr.is_some() || !is_dictionaries(tree));
+        let listed = trees.filter(|(tree, root)| is_listed(tree, root));
         listed.map(|(tree, root)| (tree.id, *root)).collect()
     }
 
@@ -146,6 +159,7 @@ impl ResolvedSchema {
     ///
     /// # Panics
     /// If the store has no such tree, or one of another kind: the caller mixed up two schemas.
+    #[inline]
     pub(crate) fn index_of(&self, tree: &TreeDef) -> usize {
         let index = self.indexes[usize::from(tree.id)];
         assert!(index != ABSENT, "tree {} ({}) is not in this store", tree.name, tree.id);
@@ -155,6 +169,7 @@ impl ResolvedSchema {
     }
 
     /// Returns the place of `tree`, which must be of `kind`.
+    #[inline]
     pub(crate) fn index_of_kind(&self, tree: &TreeDef, kind: TreeKind) -> usize {
         assert!(tree.kind == kind, "tree {} is {:?}, not {kind:?}", tree.name, tree.kind);
         self.index_of(tree)

@@ -7,6 +7,7 @@
 //!           3. applied index, stamp and owner meta are published in the same step as the writes (invariant I2).
 //! Never     touches the disk: the WAL entry behind a commit is already durable.
 
+use std::ops::Bound;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
 
@@ -135,6 +136,13 @@ impl<'db> WriteTxn<'db> {
             }
         }
         self.view.get(tree.kind, tree_index, key)
+    }
+
+    /// Returns the keys of an ordered tree that this transaction has written, from `low` on.
+    #[doc(hidden)]
+    pub fn written_keys(&self, tree: &TreeDef, low: Bound<&[u8]>) -> impl Iterator<Item = &[u8]> {
+        let tree_index = self.view.trees.index_of_kind(tree, TreeKind::Ordered);
+        self.batch.ordered[tree_index].from(low).map(|cell| cell.key)
     }
 
     /// Returns a cursor before the first entry of `tree`. It sees this transaction's own writes.

@@ -19,9 +19,10 @@ use super::anchor::AnchoredVfs;
 use crate::commit::CommitMeta;
 use crate::db::Db;
 use crate::error::{Corruption, Error, Result};
+use crate::inspect::Store;
 use crate::io::{FileLock, OpenHow, VFile, Vfs};
 use crate::options::Options;
-use crate::recover::{FILE_NAME, RecoveryReport, lock};
+use crate::recover::{FILE_NAME, LOCK_NAME, RecoveryReport, lock};
 use crate::schema::{InstallId, Schema};
 use crate::snapshot::{self, RestoreLog, RestoreTo};
 use crate::wal::join::LogSurvey;
@@ -141,6 +142,40 @@ impl StoreFiles {
         Ok(StoreFiles { wal, db, wal_dir, tree, kind, release_turn: Mutex::default(), _dir_lock: dir_lock })
     }
 
+    /// Returns true if `dir` has any part of a store, so that an open would create none.
+    pub fn exist(dir: &Path, kind: EmbeddedKind, vfs: &dyn Vfs) -> Result<bool> {
+        let dir = &locate(vfs, dir, kind)?;
+        if exists(vfs, &dir.join(FILE_NAME))? {
+            return Ok(true);
+        }
+        refuse_unfinished_copy(vfs, dir)?;
+        Wal::exists(vfs, &dir.join(WAL_DIR))
+    }
+
+    /// Opens the store in `dir` without writing to any file. Returns its newest checkpoint as a store whose commits stay
+    /// in memory, and the entries that it lacks. Until that store is dropped, only other readers can open `dir`.
+    pub fn read(
+        dir: &Path,
+        kind: EmbeddedKind,
+        schema: Schema,
+        options: Options,
+    ) -> Result<(Db, Vec<Entry>)> {
+        let vfs = options.vfs.clone();
+        let dir = &locate(&*vfs, dir, kind)?;
+        let wal_dir = dir.join(WAL_DIR);
+        let locks = ReaderLocks::take(&*vfs, dir)?;
+        if let Some(owner) = Wal::owner(&*vfs, &wal_dir)? {
+            kind.check_owner(dir, owner)?;
+        }
+        let db = Store::open(&vfs, dir, schema)?.in_memory_under(Box::new(locks), options)?;
+        let CommitMeta { applied_index: index, applied_term: term, .. } = *db.view().meta();
+        let install = db.install_id();
+        let evidence = Evidence { applied_index: index, applied_term: term, install };
+        let log = LogInspector::open_after(&*vfs, &wal_dir, index, || Ok(Some(evidence)))?;
+        check_embedded_log(&*vfs, &wal_dir, &log)?;
+        Ok((db, LogPart::behind(&log, LogBase { index, term, install })?.entries))
+    }
+
     /// Passes the entries that the tree file lacks to `apply`, in bounded parts.
     pub fn replay(&self, mut apply: impl FnMut(&[Entry]) -> Result<()>) -> Result<()> {
         let mut next = self.db.view().meta().applied_index + 1;
@@ -228,6 +263,33 @@ fn lock_dir(vfs: &dyn Vfs, dir: &Path) -> Result<Option<Box<dyn FileLock>>> {
     match vfs.lock(dir) {
         Err(error) if error.kind() == ErrorKind::WouldBlock => Err(Error::Locked { file: dir.to_owned() }),
         locked => Ok(locked.ok()),
+    }
+}
+
+/// Both locks of a writer, shared. A copy may lack the lock file, and NFS cannot lock a directory, so one is enough.
+#[derive(Debug)]
+struct ReaderLocks {
+    _held: Vec<Box<dyn FileLock>>,
+}
+
+impl FileLock for ReaderLocks {}
+
+impl ReaderLocks {
+    fn take(vfs: &dyn Vfs, dir: &Path) -> Result<ReaderLocks> {
+        let mut held = Vec::new();
+        for path in [dir.to_owned(), dir.join(LOCK_NAME)] {
+            match vfs.lock_shared(&path) {
+                Ok(lock) => held.push(lock),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    return Err(Error::Locked { file: path });
+                }
+                Err(error) if held.is_empty() && path != dir => {
+                    return Err(Error::io("lock", &path, None, error));
+                }
+                Err(_) => {}
+            }
+        }
+        Ok(ReaderLocks { _held: held })
     }
 }
 

@@ -40,6 +40,8 @@ const CLOSED_LOG_BYTES_MAX: u64 = 4 << 20;
 const UNUSED_SEGMENT_BYTES_MAX: u64 = 2 << 20;
 /// An open that finds more segments does the work that earlier runs have left.
 const OPENED_SEGMENTS_MAX: u64 = 8;
+/// A close shrinks a file that is mostly free, if that gains more than this.
+const CLOSED_FREE_BYTES_MAX: u64 = 16 << 20;
 const STEP: Budget = Budget::bytes(4 << 20);
 
 /// What a store adds to the work of the thread.
@@ -196,7 +198,7 @@ impl UpkeepThread {
     /// Settles, ends the thread, and releases the space that only further writes would use. A short-lived process would
     /// otherwise collect a segment with each open.
     pub fn close(&mut self) -> Result<()> {
-        let settled = self.settle();
+        let settled = self.settle().and_then(|()| self.shrink_if_mostly_free());
         self.stop();
         self.failure().map_or(settled, Err)?;
         let files = &*self.shared.files;
@@ -208,6 +210,19 @@ impl UpkeepThread {
             files.release_log()?;
         }
         Ok(())
+    }
+
+    /// The background waits before it shrinks, and a program that has deleted most of its keys may not.
+    fn shrink_if_mostly_free(&self) -> Result<()> {
+        let stats = self.shared.files.db.stats();
+        let spare_bytes = stats.file_bytes.saturating_sub(stats.used_bytes);
+        if spare_bytes <= CLOSED_FREE_BYTES_MAX.max(stats.used_bytes) {
+            return Ok(());
+        }
+        match self.free_disk_space() {
+            Err(Error::NoSpace { .. }) => Ok(()),
+            shrunk => shrunk,
+        }
     }
 
     fn call(&self, command: fn(Reply) -> UpkeepCommand) -> Result<()> {

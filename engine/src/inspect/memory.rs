@@ -3,15 +3,17 @@
 //!
 //! Owns      a store over a file that is open only for reading.
 //! Holds     no overlay is ever frozen, so no checkpoint is made, and the file stays as it is.
-//! Never     takes the store's lock, because another process may run on the file.
+//! Never     takes the store's lock. Another process may run on the file, unless the caller has a lock.
 
 use std::sync::Arc;
 
-use super::Store;
+use super::{Store, checkpoint};
+use crate::checkpoint::Checkpoint;
 use crate::checkpointer::Checkpointer;
 use crate::db::Db;
 use crate::error::Result;
 use crate::io::FileLock;
+use crate::options::Options;
 use crate::recover::{OpenedStore, RecoveryReport, last_keys};
 use crate::space::SpaceMap;
 
@@ -29,6 +31,22 @@ impl Store {
     /// # Errors
     /// If the ends of the append trees cannot be read.
     pub fn in_memory(&self) -> Result<Db> {
+        self.start_in_memory(self.options.clone(), Arc::clone(&self.checkpoint), Box::new(NoLock))
+    }
+
+    /// Does the same under a lock that keeps every writer out. So the pages stay as they are, and may be mapped.
+    pub(crate) fn in_memory_under(&self, lock: Box<dyn FileLock>, options: Options) -> Result<Db> {
+        let checkpoint =
+            checkpoint(&options, &self.trees, &self.file, self.superblock.uuid, self.pages, &self.slot)?;
+        self.start_in_memory(options, checkpoint, lock)
+    }
+
+    fn start_in_memory(
+        &self,
+        options: Options,
+        checkpoint: Arc<Checkpoint>,
+        lock: Box<dyn FileLock>,
+    ) -> Result<Db> {
         let slot = &self.slot;
         let uuid = self.superblock.uuid;
         // The space map is empty, because nothing is ever allocated.
@@ -36,10 +54,10 @@ impl Store {
         let written = self.ring.written(slot.seq, uuid);
         let checkpointer = Checkpointer::new(uuid, Arc::clone(&self.file), space, None, written, slot.seq);
         let opened = OpenedStore {
-            lock: Box::new(NoLock),
+            lock,
             checkpointer,
-            checkpoint: Arc::clone(&self.checkpoint),
-            last_keys: last_keys(&self.checkpoint, &self.trees)?,
+            last_keys: last_keys(&checkpoint, &self.trees)?,
+            checkpoint,
             recovered: RecoveryReport {
                 slot_seq: slot.seq,
                 fell_back: self.refused.is_some(),
@@ -50,7 +68,7 @@ impl Store {
             },
             size_mark: slot.size_mark,
         };
-        let (db, _) = Db::start(Arc::clone(&self.trees), self.options.clone(), opened);
+        let (db, _) = Db::start(Arc::clone(&self.trees), options, opened);
         // The overlay is only frozen once the log is durable (invariant I1). This store has no log, so that never
         // happens.
         db.log_durable(0);

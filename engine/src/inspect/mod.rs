@@ -38,7 +38,7 @@ use crate::overlay::Overlay;
 use crate::page::PageId;
 use crate::published::{OverlayView, PublishedState};
 use crate::recover::{FILE_NAME, SlotRing, match_schema, read_superblock};
-use crate::schema::{ResolvedSchema, Schema};
+use crate::schema::{ResolvedSchema, Schema, is_features, is_listed};
 use crate::treefile::TreeFile;
 use crate::view::View;
 
@@ -201,9 +201,19 @@ impl Store {
         &self.slot
     }
 
-    /// The format of this checkpoint: 2 if it has dictionaries for compressed values, and otherwise 1.
+    /// The format of this checkpoint: 3 if it lists [features](crate::FEATURES), or else 2 if it has dictionaries, and
+    /// otherwise 1.
     pub fn format(&self) -> u32 {
-        if self.checkpoint.dictionary_tree().is_some() { 2 } else { 1 }
+        let mut trees = self.trees.schema().iter().zip(&self.checkpoint.roots);
+        if trees.any(|(tree, root)| is_features(tree) && root.ptr.is_some()) {
+            return 3;
+        }
+        if self.is_compressed() { 2 } else { 1 }
+    }
+
+    /// Returns true if the checkpoint has dictionaries for compressed values.
+    pub fn is_compressed(&self) -> bool {
+        self.checkpoint.dictionary_tree().is_some()
     }
 
     /// The pages of the ring, and their content.
@@ -228,14 +238,11 @@ impl Store {
         self.pages
     }
 
-    /// The trees of the store, in the order of the directory. In format 1 the dictionaries are left out, if they are the
-    /// schema's last tree.
+    /// The trees of the store, in the order of the directory, without the last ones if only later formats have them.
     pub fn schema(&self) -> Schema {
         let schema = self.trees.schema();
-        match self.trees.dictionary_tree() {
-            Some(last) if last + 1 == schema.len() && self.format() == 1 => &schema[..last],
-            _ => schema,
-        }
+        let last = schema.iter().zip(&self.checkpoint.roots).rposition(|(tree, root)| is_listed(tree, root));
+        &schema[..last.map_or(0, |last| last + 1)]
     }
 
     /// Keeps up to `bytes_max` of the nodes that lookups read, for a caller that looks up many keys.

@@ -107,7 +107,7 @@ impl Snapshot {
         Ok(Snapshot {
             header,
             roots,
-            is_compressed: store.format() == 2,
+            is_compressed: store.is_compressed(),
             live,
             pages: PageGuard::Inspected(Box::new(store)),
             frame_pages: FRAME_PAGES,
