@@ -14,11 +14,11 @@ use crate::error::Result;
 use crate::format::slot::CommitSlot;
 use crate::lookup_cache::LookupCache;
 use crate::options::{Options, PageSourceKind};
-use crate::page::{PAGE_BYTES, TreeRoot};
+use crate::page::{Lent, PAGE_BYTES, PageBuf, TreeRoot};
 use crate::prefetch;
 use crate::schema::{AppendKey, COMPRESSED_TREE, ResolvedSchema, TreeDef, TreeKind};
-use crate::tree::{self, LeafAt, Shape, TreeContext, ValueRef, Weight};
-use crate::treefile::{FileSource, TreeFile};
+use crate::tree::{self, LeafAt, Shape, TreeContext, Weight};
+use crate::treefile::{CallSource, FileSource, TreeFile};
 
 /// The trees of one checkpoint. Its pages are not written again while anyone holds this.
 pub(crate) struct Checkpoint {
@@ -29,12 +29,14 @@ pub(crate) struct Checkpoint {
     pub(crate) roots: Vec<TreeRoot>,
     ctxs: Vec<TreeContext>,
     source: FileSource,
+    /// The end of the last page in use.
+    high_water: u64,
     /// By tree index. Only those of append trees are used.
     branches: Vec<tree::BranchCache>,
     /// The index of the tree of dictionaries, if that has any.
     dictionary_tree: Option<usize>,
     dictionaries: OnceLock<DictionarySet>,
-    lookup_cache: OnceLock<LookupCache>,
+    lookup_cache: OnceLock<Arc<LookupCache>>,
 }
 
 impl Checkpoint {
@@ -55,6 +57,7 @@ impl Checkpoint {
             roots,
             ctxs,
             source,
+            high_water: slot.high_water,
             branches,
             dictionary_tree,
             dictionaries: OnceLock::new(),
@@ -117,62 +120,79 @@ impl Checkpoint {
         self.dictionaries()?.decode(self.dictionary_source(), key, frame, plain)
     }
 
+    #[inline]
+    pub(crate) fn call_source(&self) -> CallSource<'_> {
+        self.source.for_call(self.high_water)
+    }
+
     /// Returns the value of `key` as it is stored.
-    pub(crate) fn get(&self, kind: TreeKind, tree_index: usize, key: &[u8]) -> Result<Option<ValueRef>> {
-        let leaf = match (kind, key.try_into()) {
-            (TreeKind::Append, Ok(key)) => self.approach(tree_index, key)?,
-            _ => None,
-        };
-        self.get_in(leaf, tree_index, key)
+    pub(crate) fn lookup(&self, kind: TreeKind, tree_index: usize, key: &[u8]) -> Result<Option<Lent<'_>>> {
+        let src = self.call_source();
+        if let (TreeKind::Append, Ok(key)) = (kind, key.try_into()) {
+            return self.lookup_in(&src, self.approach(&src, tree_index, key)?.as_ref(), tree_index, key);
+        }
+        self.descend(&src, tree_index, key)
     }
 
     /// Finds the leaf for a key of an append tree through the remembered branches, and begins to load it.
     #[inline]
-    pub(crate) fn approach(&self, tree_index: usize, key: &AppendKey) -> Result<Option<LeafAt<'_>>> {
+    pub(crate) fn approach(
+        &self,
+        src: &CallSource<'_>,
+        tree_index: usize,
+        key: &AppendKey,
+    ) -> Result<Option<LeafAt<'_>>> {
         // A store without a map remembers nothing about its pages.
-        let Some(map) = self.source.map() else { return Ok(None) };
-        let ctx = &self.ctxs[tree_index];
-        let root = &self.roots[tree_index];
+        if !src.lends() {
+            return Ok(None);
+        }
         let key = u128::from_be_bytes(*key);
-        let leaf = self.branches[tree_index].leaf_of(&self.source, ctx, root, key)?;
-        Ok(leaf.inspect(|leaf| prefetch::leaf(map, leaf, key)))
+        let leaf =
+            self.branches[tree_index].leaf_of(src, &self.ctxs[tree_index], &self.roots[tree_index], key)?;
+        Ok(leaf.inspect(|leaf| prefetch::leaf(src, leaf, key)))
     }
 
     /// Looks for `key` in its leaf if that is known, and otherwise from the root.
     #[inline]
-    pub(crate) fn get_in(
+    pub(crate) fn lookup_in<'s>(
         &self,
-        leaf: Option<LeafAt<'_>>,
+        src: &CallSource<'s>,
+        leaf: Option<&LeafAt<'_>>,
         tree_index: usize,
-        key: &[u8],
-    ) -> Result<Option<ValueRef>> {
+        key: &AppendKey,
+    ) -> Result<Option<Lent<'s>>> {
+        let Some(leaf) = leaf else { return self.descend(src, tree_index, key) };
+        match leaf.known_value(src, u128::from_be_bytes(*key)) {
+            Some(value) => Ok(Some(Lent::Borrowed(value))),
+            None => leaf.search(src, &self.ctxs[tree_index], key),
+        }
+    }
+
+    fn descend<'s>(&self, src: &CallSource<'s>, tree_index: usize, key: &[u8]) -> Result<Option<Lent<'s>>> {
         let ctx = &self.ctxs[tree_index];
         let root = &self.roots[tree_index];
-        let Some(leaf) = leaf else {
-            return match self.lookup_cache.get() {
-                Some(cache) => tree::get(&cache.over(&self.source), ctx, root, key),
-                None => tree::get(&self.source.tallied(), ctx, root, key),
-            };
-        };
-        let place = key.try_into().ok().and_then(|key| leaf.known_place(u128::from_be_bytes(key)));
-        match place.and_then(|place| self.source.verified_bytes(leaf.ptr.page, place)) {
-            Some(value) => Ok(Some(ValueRef(value))),
-            None => leaf.get(&self.source, ctx, key),
+        if src.lends() {
+            return tree::lookup::<&[u8], _>(src, ctx, root, key);
+        }
+        match self.lookup_cache.get() {
+            Some(cache) => tree::lookup::<PageBuf, _>(&cache.over(&self.source), ctx, root, key),
+            None => tree::lookup::<PageBuf, _>(src, ctx, root, key),
         }
     }
 
     /// Keeps the nodes that lookups read from now on.
     pub(crate) fn cache_lookups(&self, bytes_max: usize) {
         assert!(self.source.map().is_none(), "a map has the page cache");
-        self.lookup_cache.get_or_init(|| LookupCache::new(bytes_max));
+        self.lookup_cache.get_or_init(|| Arc::new(LookupCache::new(bytes_max)));
     }
 
     pub(crate) fn weight(&self, tree_index: usize, lo: Bound<&[u8]>, hi: Bound<&[u8]>) -> Result<u64> {
-        tree::weight(&self.source.tallied(), &self.ctxs[tree_index], &self.roots[tree_index], lo, hi)
+        tree::weight(&self.call_source(), &self.ctxs[tree_index], &self.roots[tree_index], lo, hi)
     }
 
     pub(crate) fn cursor(&self, tree_index: usize) -> tree::Cursor<FileSource> {
-        tree::Cursor::new(self.source.clone(), &self.ctxs[tree_index], &self.roots[tree_index])
+        let source = self.source.with_kept(self.lookup_cache.get().cloned());
+        tree::Cursor::new(source, &self.ctxs[tree_index], &self.roots[tree_index])
     }
 
     pub(crate) fn source(&self) -> &FileSource {

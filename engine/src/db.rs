@@ -131,6 +131,7 @@ impl Db {
     }
 
     /// Returns a view of the present committed state. Takes one lock for one clone.
+    #[inline]
     pub fn view(&self) -> View {
         View(self.shared().published())
     }
@@ -374,6 +375,7 @@ impl Db {
         self.shared().size.bytes.store(self.shared().needs().bytes, Ordering::Release);
     }
 
+    #[inline]
     pub(crate) fn shared(&self) -> &DbShared {
         &self.0.shared
     }

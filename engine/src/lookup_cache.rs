@@ -12,13 +12,14 @@ use parking_lot::Mutex;
 
 use crate::error::Result;
 use crate::page::{PageBuf, PageId, PageSource};
-use crate::treefile::FileSource;
 
 /// A longer extent is a blob, which only one key needs.
 const LEAF_PAGES_MAX: u32 = 8;
 
+#[derive(Debug)]
 pub(crate) struct LookupCache(Mutex<CachedExtents>);
 
+#[derive(Debug)]
 struct CachedExtents {
     by_place: HashMap<(PageId, u32), PageBuf>,
     free_bytes: usize,
@@ -26,7 +27,7 @@ struct CachedExtents {
 
 pub(crate) struct CachingSource<'a> {
     cache: &'a LookupCache,
-    source: &'a FileSource,
+    source: &'a dyn PageSource,
 }
 
 impl LookupCache {
@@ -34,18 +35,22 @@ impl LookupCache {
         LookupCache(Mutex::new(CachedExtents { by_place: HashMap::new(), free_bytes: bytes_max }))
     }
 
-    pub(crate) fn over<'a>(&'a self, source: &'a FileSource) -> CachingSource<'a> {
+    pub(crate) fn get(&self, first: PageId, npages: u32) -> Option<PageBuf> {
+        self.0.lock().by_place.get(&(first, npages)).cloned()
+    }
+
+    pub(crate) fn over<'a>(&'a self, source: &'a dyn PageSource) -> CachingSource<'a> {
         CachingSource { cache: self, source }
     }
 }
 
 impl PageSource for CachingSource<'_> {
     fn extent(&self, first: PageId, npages: u32) -> Result<PageBuf> {
-        let mut cached = self.cache.0.lock();
-        if let Some(extent) = cached.by_place.get(&(first, npages)) {
-            return Ok(extent.clone());
+        if let Some(extent) = self.cache.get(first, npages) {
+            return Ok(extent);
         }
         let extent = self.source.extent(first, npages)?;
+        let mut cached = self.cache.0.lock();
         if npages <= LEAF_PAGES_MAX && extent.len() <= cached.free_bytes {
             cached.free_bytes -= extent.len();
             cached.by_place.insert((first, npages), extent.clone());

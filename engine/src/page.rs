@@ -204,10 +204,17 @@ impl PageBuf {
         self.to = whole.from + range.end;
     }
 
+    pub(crate) fn is_mapped(&self) -> bool {
+        matches!(self.held, PageStorage::Map(_))
+    }
+
     /// Returns the bytes without a reference to a mapping. Copies them if they are mapped, so a caller can keep them
     /// for long.
+    #[inline]
     pub fn into_bytes(self) -> Bytes {
         match self.held {
+            // A slice would allocate a reference count.
+            PageStorage::Memory(bytes) if self.to - self.from == bytes.len() => bytes,
             PageStorage::Memory(bytes) => bytes.slice(self.from..self.to),
             PageStorage::Map(bytes) => Bytes::copy_from_slice(&bytes[self.from..self.to]),
         }
@@ -242,6 +249,48 @@ impl Deref for PageBuf {
     }
 }
 
+/// Bytes that a read lends to its caller. Those in a mapping or an overlay cost no reference count.
+#[derive(Debug)]
+pub enum Lent<'a> {
+    Borrowed(&'a [u8]),
+    Held(PageBuf),
+}
+
+impl Deref for Lent<'_> {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        match self {
+            Lent::Borrowed(bytes) => bytes,
+            Lent::Held(bytes) => bytes,
+        }
+    }
+}
+
+/// The form in which a reader has the extents of the source `S`: counted, or borrowed for `'a`.
+pub(crate) trait ExtentBytes<'a, S: ?Sized>: Deref<Target = [u8]> + Sized {
+    /// Returns the bytes, and whether they are an [uncached copy](PageSource::uncached_copy).
+    fn fetch(src: &S, first: PageId, npages: u32, may_copy: bool) -> Result<(Self, bool), Error>;
+
+    fn into_part(self, range: Range<usize>) -> Lent<'a>;
+}
+
+impl<S: PageSource + ?Sized> ExtentBytes<'static, S> for PageBuf {
+    #[inline(always)]
+    fn fetch(src: &S, first: PageId, npages: u32, may_copy: bool) -> Result<(PageBuf, bool), Error> {
+        if may_copy && let Some(copy) = src.uncached_copy(first, npages)? {
+            return Ok((copy, true));
+        }
+        Ok((src.extent(first, npages)?, false))
+    }
+
+    #[inline]
+    fn into_part(self, range: Range<usize>) -> Lent<'static> {
+        Lent::Held(self.slice(range))
+    }
+}
+
 /// What a tree reads from: a mapped file, `pread`, or a test's vector. The source verifies nothing.
 pub trait PageSource {
     /// Returns exactly the bytes of `npages` pages, beginning at `first`.
@@ -264,6 +313,12 @@ pub trait PageSource {
     fn read_ahead(&self, first: PageId, npages: u32) -> bool {
         let _ = (first, npages);
         false
+    }
+
+    /// Asks the processor for some bytes of the extent at `first`, if they are in memory.
+    #[inline]
+    fn prefetch(&self, first: PageId, part: Range<usize>) {
+        let _ = (first, part);
     }
 
     /// Called before the first access to pages for which [`is_verified`](PageSource::is_verified) returned false. A

@@ -5,8 +5,8 @@
 //! Holds     no load depends on another, so the processor waits for several at once.
 //! Never     changes a result, or reads from the disk.
 
-use crate::io::{MapView, prefetch};
-use crate::page::PAGE_BYTES;
+use crate::io::prefetch;
+use crate::page::{Lent, PAGE_BYTES, PageSource};
 use crate::tree::LeafAt;
 
 /// This many values are found, and then read, together.
@@ -21,22 +21,21 @@ const KEYS_BYTES: usize = 512;
 const GUESS_BYTES: usize = 64;
 
 /// Returns the values in order, and loads the next ones meanwhile.
-pub(crate) fn values<'v>(values: &[Option<&'v [u8]>]) -> impl Iterator<Item = Option<&'v [u8]>> {
+pub(crate) fn values<'v>(values: &'v [Option<Lent<'_>>]) -> impl Iterator<Item = Option<&'v [u8]>> {
     values.iter().flatten().filter_map(|value| value.first()).for_each(prefetch);
     let mut loads = values.iter().flatten().map(|value| prefetch(&value[..value.len().min(VALUE_BYTES_MAX)]));
     loads.nth(VALUES_AHEAD - 1);
-    values.iter().copied().inspect(move |_| _ = loads.next())
+    values.iter().map(Option::as_deref).inspect(move |_| _ = loads.next())
 }
 
 /// Loads the directory of a leaf, or else its keys and the place where the wanted value probably is.
 #[inline]
-pub(crate) fn leaf(map: &MapView, leaf: &LeafAt<'_>, key: u128) {
+pub(crate) fn leaf(src: &impl PageSource, leaf: &LeafAt<'_>, key: u128) {
     if leaf.prefetch_directory(key) {
         return;
     }
-    let start = leaf.ptr.page.byte_offset();
     let bytes = usize::from(leaf.ptr.npages) * PAGE_BYTES;
     let guess = KEYS_BYTES + (leaf.share_before(key) * bytes.saturating_sub(KEYS_BYTES) as f32) as usize;
-    map.prefetch(start + guess as u64, GUESS_BYTES);
-    map.prefetch(start, KEYS_BYTES);
+    src.prefetch(leaf.ptr.page, guess..guess + GUESS_BYTES);
+    src.prefetch(leaf.ptr.page, 0..KEYS_BYTES);
 }

@@ -16,6 +16,7 @@ use crate::checkpoint::Checkpoint;
 use crate::commit::{CommitMeta, CommitSeq};
 use crate::error::Result;
 use crate::overlay::Overlay;
+use crate::page::Lent;
 use crate::schema::{ResolvedSchema, TreeKind};
 use crate::tree::ValueRef;
 
@@ -63,12 +64,15 @@ impl OverlayView {
         }
     }
 
+    /// Returns `None` if the overlay lacks the key, and `Some(None)` for a tombstone.
+    #[inline]
     fn get(&self, kind: TreeKind, tree_index: usize, key: &[u8]) -> Option<Option<Bytes>> {
         match kind {
             TreeKind::Append => {
                 let found = self.overlay.append_log(tree_index).get(self.append_lens[tree_index], key);
                 found.map(|value| Some(value.clone()))
             }
+            TreeKind::Ordered if !self.overlay.has_written(tree_index) => None,
             TreeKind::Ordered => {
                 self.overlay.ordered().get(tree_index, key).map(|cell| cell.value.map(Bytes::copy_from_slice))
             }
@@ -98,21 +102,39 @@ impl OverlayView {
 
 impl PublishedState {
     /// Returns the overlays, newest first.
+    #[inline]
     pub(crate) fn overlays(&self) -> impl Iterator<Item = &OverlayView> {
         std::iter::once(&self.active).chain(self.frozen.as_ref().map(|frozen| &frozen.captured))
     }
 
-    pub(crate) fn get(&self, kind: TreeKind, tree_index: usize, key: &[u8]) -> Result<Option<Value>> {
+    #[inline]
+    pub(crate) fn lookup(&self, kind: TreeKind, tree_index: usize, key: &[u8]) -> Result<Option<Lent<'_>>> {
         for layer in self.overlays() {
             if let Some(found) = layer.get(kind, tree_index, key) {
-                return Ok(found.map(Value::from));
+                return Ok(found.map(|value| Lent::Held(value.into())));
             }
         }
-        let Some(stored) = self.checkpoint.get(kind, tree_index, key)? else { return Ok(None) };
-        if self.checkpoint.is_compressed(tree_index, &stored) {
-            return Value::decode(&self.checkpoint, key, &stored).map(Some);
+        let stored = self.checkpoint.lookup(kind, tree_index, key)?;
+        if let Some(frame) = &stored
+            && self.checkpoint.is_compressed(tree_index, frame)
+        {
+            let mut plain = Vec::new();
+            self.checkpoint.decode(key, frame, &mut plain)?;
+            return Ok(Some(Lent::Held(plain.into())));
         }
-        Ok(Some(Value::from_tree(stored, &self.checkpoint)))
+        Ok(stored)
+    }
+
+    pub(crate) fn get(&self, kind: TreeKind, tree_index: usize, key: &[u8]) -> Result<Option<Value>> {
+        let keep = |value| match value {
+            Lent::Held(bytes) if !bytes.is_mapped() => Value::from(bytes.into_bytes()),
+            Lent::Held(bytes) => Value::from_tree(ValueRef(bytes), &self.checkpoint),
+            Lent::Borrowed(bytes) => {
+                let map = self.checkpoint.source().map().expect("only a map lends bytes");
+                Value::from_tree(ValueRef(map.keep(bytes).into()), &self.checkpoint)
+            }
+        };
+        Ok(self.lookup(kind, tree_index, key)?.map(keep))
     }
 
     /// Brings the pages of a value into memory, and decodes nothing.
@@ -120,7 +142,7 @@ impl PublishedState {
         if self.overlays().any(|layer| layer.get(kind, tree_index, key).is_some()) {
             return Ok(());
         }
-        self.checkpoint.get(kind, tree_index, key).map(drop)
+        self.checkpoint.lookup(kind, tree_index, key).map(drop)
     }
 
     pub(crate) fn weight(

@@ -55,6 +55,11 @@ pub fn rechecking<T>(read: impl FnOnce() -> T) -> T {
     read()
 }
 
+#[inline]
+pub(crate) fn is_active() -> bool {
+    STATE.with(|state| state.is_active.get())
+}
+
 /// Returns true if this thread must verify the page, whatever earlier checks have found.
 #[inline]
 pub(crate) fn is_due(page: PageId) -> bool {

@@ -11,6 +11,7 @@ use crate::checkpoint::Checkpoint;
 use crate::error::Result;
 use crate::overlay::{Direction, MapCursor, MapSource, Overlay, WriteBatch};
 use crate::tree::{self, Bounds, ScanMode};
+use smallvec::SmallVec;
 use std::cmp::Ordering;
 use std::sync::Arc;
 
@@ -31,6 +32,7 @@ pub(crate) fn scan<'a>(
         true => (Direction::Back, bounds.1, bounds.0, Ordering::Greater),
     };
     let own = own.map(|batch| MapSource::Own(&batch.ordered[tree_index]));
+    let overlays = overlays.filter(|overlay| overlay.has_written(tree_index));
     let sources =
         own.into_iter().chain(overlays.map(|overlay| MapSource::Shared(Arc::clone(overlay), tree_index)));
     let layers = sources.filter_map(|source| {
@@ -40,19 +42,24 @@ pub(crate) fn scan<'a>(
     });
     let mut newer = MemoryLayers { layers: layers.collect(), first: 0, is_backward: mode.is_backward };
     newer.choose();
-    let source = checkpoint.source().tallied();
+    let source = checkpoint.call_source();
     let root = &checkpoint.roots[tree_index];
-    let mut goes_on = tree::scan(&source, checkpoint.ctx(tree_index), root, bounds, mode, |key, value| {
-        while let Some(order) =
-            newer.key().map(|new| new.cmp(key)).filter(|order| order.is_eq() || *order == before)
-        {
-            let goes_on = newer.show(&mut see)?;
-            if !goes_on || order.is_eq() {
+    let mut goes_on = tree::scan(
+        &source,
+        checkpoint.ctx(tree_index),
+        root,
+        bounds,
+        mode,
+        #[inline(always)]
+        |key, value| {
+            if !newer.layers.is_empty()
+                && let Some(goes_on) = newer.show_up_to(key, before, &mut see)?
+            {
                 return Ok(goes_on);
             }
-        }
-        see(key, value)
-    })?;
+            see(key, value)
+        },
+    )?;
     while goes_on && !newer.layers.is_empty() {
         goes_on = newer.show(&mut see)?;
     }
@@ -61,7 +68,7 @@ pub(crate) fn scan<'a>(
 
 /// The layers in memory that have cells left, newest first.
 struct MemoryLayers<'a> {
-    layers: Vec<MapCursor<'a>>,
+    layers: SmallVec<[MapCursor<'a>; 2]>,
     /// The newest layer among those whose key comes first.
     first: usize,
     is_backward: bool,
@@ -78,9 +85,29 @@ impl MemoryLayers<'_> {
         self.layers.get(layer)?.head().map(|cell| cell.key)
     }
 
+    /// Shows the cells whose keys compare as `before` to a key of the tree, and the cell that replaces its entry. Returns
+    /// whether the scan goes on, or `None` if the tree's entry comes next.
+    #[inline(never)]
+    fn show_up_to(
+        &mut self,
+        key: &[u8],
+        before: Ordering,
+        see: &mut dyn FnMut(&[u8], &[u8]) -> Result<bool>,
+    ) -> Result<Option<bool>> {
+        while let Some(order) = self.key().map(|new| new.cmp(key))
+            && order != before.reverse()
+        {
+            let goes_on = self.show(see)?;
+            if !goes_on || order.is_eq() {
+                return Ok(Some(goes_on));
+            }
+        }
+        Ok(None)
+    }
+
     /// Shows the next cell unless it is a tombstone, and moves past it.
     #[inline]
-    fn show(&mut self, see: &mut impl FnMut(&[u8], &[u8]) -> Result<bool>) -> Result<bool> {
+    fn show(&mut self, see: &mut dyn FnMut(&[u8], &[u8]) -> Result<bool>) -> Result<bool> {
         let cell = self.layers[self.first].head().expect("each layer has a cell left");
         if let Some(value) = cell.value
             && !see(cell.key, value)?

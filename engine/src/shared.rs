@@ -142,6 +142,7 @@ impl DbShared {
         Arc::clone(&self.published().trees)
     }
 
+    #[inline]
     pub(crate) fn published(&self) -> Arc<PublishedState> {
         Arc::clone(&self.published.read())
     }

@@ -19,8 +19,9 @@ use crate::error::{Corruption, Error, Result};
 use crate::io::mode::{self, FileVersion, PageRequest, ReadMode};
 use crate::io::window::ReadWindow;
 use crate::io::{MapView, VFile};
+use crate::lookup_cache::LookupCache;
 use crate::mutants::planted;
-use crate::page::{PAGE_BYTES, PageBuf, PageId, PageSource};
+use crate::page::{ExtentBytes, Lent, PAGE_BYTES, PageBuf, PageId, PageSource};
 use crate::recheck;
 use crate::residency::Residency;
 use crate::verified::VerifiedBits;
@@ -341,11 +342,17 @@ impl TreeFile {
 pub(crate) struct FileSource {
     file: Arc<TreeFile>,
     map: Option<MapView>,
+    /// Extents that need not be read again. This source adds none.
+    kept: Option<Arc<LookupCache>>,
 }
 
 impl FileSource {
     pub(crate) fn new(file: Arc<TreeFile>, map: Option<MapView>) -> Self {
-        Self { file, map }
+        Self { file, map, kept: None }
+    }
+
+    pub(crate) fn with_kept(&self, kept: Option<Arc<LookupCache>>) -> Self {
+        Self { kept, ..self.clone() }
     }
 
     pub(crate) fn file(&self) -> &Arc<TreeFile> {
@@ -398,33 +405,73 @@ impl FileSource {
         (0..npages).all(|page| self.file.verified.get(first.get() + u64::from(page)))
     }
 
-    /// Returns a part of the extent at `first`, if a reader may use its pages without a further check.
     #[inline]
-    pub(crate) fn verified_bytes(&self, first: PageId, part: Range<usize>) -> Option<PageBuf> {
-        let mut pages = part.start / PAGE_BYTES..part.end.div_ceil(PAGE_BYTES);
-        if part.is_empty() || !pages.all(|page| self.is_verified(first.plus(page as u64))) {
-            return None;
-        }
-        let map = self.map.as_ref()?;
-        Some(map.slice(first.byte_offset() + part.start as u64, part.len()).into())
-    }
-
     fn map_of(&self, first: PageId, npages: u32) -> Option<&MapView> {
         let end = first.byte_offset() + u64::from(npages) * PAGE_BYTES as u64;
         self.map.as_ref().filter(|map| end <= map.reserved())
     }
 }
 
-/// A source for the reads of one call. It adds them to the counters once, when it is dropped.
-pub(crate) struct CountingSource<'s> {
+/// A source for the reads of one call. It looks at the thread's mode once, and adds its reads to the counters once,
+/// when it is dropped.
+pub(crate) struct CallSource<'s> {
     source: &'s FileSource,
+    /// The map, if the call may borrow every extent from it.
+    lender: Option<&'s MapView>,
+    /// A page's verified bit is all that the call needs to know about it.
+    trusts_bits: bool,
     extents: Cell<u64>,
 }
 
+impl<'s> CallSource<'s> {
+    #[inline]
+    pub(crate) fn lends(&self) -> bool {
+        self.lender.is_some()
+    }
+
+    pub(crate) fn file_source(&self) -> &'s FileSource {
+        self.source
+    }
+
+    /// Lends a part of the extent at `first`, if its pages need no further check.
+    #[inline]
+    pub(crate) fn verified_bytes(&self, first: PageId, part: Range<usize>) -> Option<&'s [u8]> {
+        let mut pages = part.start / PAGE_BYTES..part.end.div_ceil(PAGE_BYTES);
+        if part.is_empty() || !pages.all(|page| self.is_verified(first.plus(page as u64))) {
+            return None;
+        }
+        Some(self.lender?.bytes(first.byte_offset() + part.start as u64, part.len()))
+    }
+}
+
+impl<'s> ExtentBytes<'s, CallSource<'s>> for &'s [u8] {
+    #[inline(always)]
+    fn fetch(src: &CallSource<'s>, first: PageId, npages: u32, _: bool) -> Result<(&'s [u8], bool)> {
+        src.extents.update(|extents| extents + 1);
+        let map = src.lender.expect("the caller has asked whether the source lends");
+        let len = npages as usize * PAGE_BYTES;
+        if first.byte_offset() + len as u64 > map.reserved() {
+            let damage = Corruption::new(src.source.file.path(), "a pointer to a page beyond the file");
+            return Err(damage.page(first.get()).into());
+        }
+        Ok((map.bytes(first.byte_offset(), len), false))
+    }
+
+    #[inline]
+    fn into_part(self, range: Range<usize>) -> Lent<'s> {
+        Lent::Borrowed(&self[range])
+    }
+}
+
 impl FileSource {
-    /// Returns a source for the reads of one call.
-    pub(crate) fn tallied(&self) -> CountingSource<'_> {
-        CountingSource { source: self, extents: Cell::new(0) }
+    /// Returns a source for the reads of one call, in a checkpoint that uses the first `pages` pages.
+    #[inline]
+    pub(crate) fn for_call(&self, pages: u64) -> CallSource<'_> {
+        let mode = mode::current();
+        let has_all_pages = |map: &&MapView| pages <= map.reserved() / PAGE_BYTES as u64;
+        let lender = self.map.as_ref().filter(has_all_pages).filter(|_| mode != ReadMode::Uncached);
+        let trusts_bits = lender.is_some() && mode == ReadMode::Cached && !recheck::is_active();
+        CallSource { source: self, lender, trusts_bits, extents: Cell::new(0) }
     }
 
     #[inline(always)]
@@ -433,19 +480,25 @@ impl FileSource {
         if let Some(map) = self.map_of(first, npages) {
             return Ok(map.slice(first.byte_offset(), bytes).into());
         }
+        if let Some(kept) = self.kept.as_ref().and_then(|kept| kept.get(first, npages)) {
+            return Ok(kept);
+        }
         let mut buf = vec![0; bytes];
         self.file.read(first, &mut buf)?;
         Ok(buf.into())
     }
 }
 
-impl Drop for CountingSource<'_> {
+impl Drop for CallSource<'_> {
+    #[inline]
     fn drop(&mut self) {
-        count(&self.source.file.counters.extents_read, self.extents.get());
+        if self.extents.get() > 0 {
+            count(&self.source.file.counters.extents_read, self.extents.get());
+        }
     }
 }
 
-impl PageSource for CountingSource<'_> {
+impl PageSource for CallSource<'_> {
     #[inline]
     fn extent(&self, first: PageId, npages: u32) -> Result<PageBuf, Error> {
         self.extents.set(self.extents.get() + 1);
@@ -466,8 +519,19 @@ impl PageSource for CountingSource<'_> {
     }
 
     #[inline]
+    fn prefetch(&self, first: PageId, part: Range<usize>) {
+        if let Some(map) = self.lender {
+            map.prefetch(first.byte_offset() + part.start as u64, part.len());
+        }
+    }
+
+    #[inline(always)]
     fn is_verified(&self, page: PageId) -> bool {
-        self.source.is_verified(page)
+        if self.trusts_bits {
+            self.source.file.verified.get(page.get())
+        } else {
+            self.source.is_verified(page)
+        }
     }
 
     fn set_verified(&self, page: PageId) {
@@ -529,7 +593,6 @@ impl PageSource for FileSource {
         }
     }
 
-    #[inline]
     fn is_verified(&self, page: PageId) -> bool {
         let Some(map) = self.map_of(page, 1) else { return false };
         if !self.file.verified.get(page.get()) || recheck::is_due(page) {

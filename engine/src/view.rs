@@ -11,16 +11,21 @@ use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use smallvec::SmallVec;
+
 use crate::commit::{CommitMeta, CommitSeq};
 use crate::cursor::Cursor;
 use crate::error::Result;
 use crate::io::mode::{self, ReadMode};
+use crate::page::Lent;
 use crate::prefetch::{self, READS_TOGETHER};
 use crate::published::{PublishedState, Value};
 use crate::readahead::load_together;
 use crate::scan::scan;
 use crate::schema::{AppendKey, TreeDef, TreeKind};
 use crate::tree::{Bounds, ScanMode};
+
+type Group<T> = SmallVec<[T; READS_TOGETHER]>;
 
 /// **No snapshot isolation for an ordered tree,** where later commits are visible: `cairn_mvcc::Database` has
 /// snapshots.
@@ -44,6 +49,13 @@ impl View {
         self.0.get(tree.kind, self.0.trees.index_of(tree), key)
     }
 
+    /// Does the same as [`View::get`], and lends the value.
+    #[doc(hidden)]
+    #[inline]
+    pub fn lookup(&self, tree: &TreeDef, key: &[u8]) -> Result<Option<Lent<'_>>> {
+        self.0.lookup(tree.kind, self.0.trees.index_of(tree), key)
+    }
+
     /// Brings the pages of the value of `key` into memory. A compressed value is not decoded.
     pub fn load(&self, tree: &TreeDef, key: &[u8]) -> Result<()> {
         self.0.load(tree.kind, self.0.trees.index_of(tree), key)
@@ -60,51 +72,61 @@ impl View {
         keys: &[AppendKey],
         mut see: impl FnMut(&AppendKey, Option<&[u8]>) -> Result<()>,
     ) -> Result<()> {
+        self.get_while(tree, keys, |key, value| see(key, value).map(|()| true)).map(drop)
+    }
+
+    /// Does the same as [`View::get_each`], until `see` returns false. Returns false if it did.
+    #[doc(hidden)]
+    pub fn get_while(
+        &self,
+        tree: &TreeDef,
+        keys: &[AppendKey],
+        mut see: impl FnMut(&AppendKey, Option<&[u8]>) -> Result<bool>,
+    ) -> Result<bool> {
         let tree_index = self.0.trees.index_of_kind(tree, TreeKind::Append);
-        let logs = || {
-            self.0
-                .overlays()
-                .map(|layer| (layer.overlay.append_log(tree_index), layer.append_lens[tree_index]))
-        };
         self.load_ahead(tree, keys);
         let checkpoint = &self.0.checkpoint;
         let mut decoded = Vec::new();
         for keys in keys.chunks(READS_TOGETHER) {
-            let mut leaves = [const { None }; READS_TOGETHER];
-            for (key, leaf) in keys.iter().zip(&mut leaves) {
-                if !logs().any(|(log, len)| log.prefetch(len, key)) {
-                    *leaf = checkpoint.approach(tree_index, key)?;
-                }
-            }
-            let mut held = [const { None }; READS_TOGETHER];
-            let mut values = [None; READS_TOGETHER];
-            for (((key, leaf), value), held) in keys.iter().zip(leaves).zip(&mut values).zip(&mut held) {
-                *value = logs().find_map(|(log, len)| log.get(len, key)).map(|value| &value[..]);
-                if value.is_none() {
-                    *held = checkpoint.get_in(leaf, tree_index, key)?;
-                }
-            }
-            for (value, held) in values.iter_mut().zip(&held) {
-                *value = value.or(held.as_deref());
-            }
-            for ((key, value), held) in keys.iter().zip(prefetch::values(&values)).zip(&held) {
-                match held {
+            let stored = self.stored_values(tree_index, keys)?;
+            for (key, value) in keys.iter().zip(prefetch::values(&stored)) {
+                let goes_on = match value {
                     Some(frame) if checkpoint.is_compressed(tree_index, frame) => {
                         let source = checkpoint.dictionary_source();
                         let see_plain = |plain: &[u8]| see(key, Some(plain));
-                        checkpoint.dictionaries()?.see_decoded(
-                            source,
-                            key,
-                            frame,
-                            &mut decoded,
-                            see_plain,
-                        )?;
+                        checkpoint.dictionaries()?.see_decoded(source, key, frame, &mut decoded, see_plain)?
                     }
                     _ => see(key, value)?,
+                };
+                if !goes_on {
+                    return Ok(false);
                 }
             }
         }
-        Ok(())
+        Ok(true)
+    }
+
+    /// Finds a group of values in two passes, so that the loads of one pass overlap. It reads none of their bytes.
+    fn stored_values(&self, tree_index: usize, keys: &[AppendKey]) -> Result<Group<Option<Lent<'_>>>> {
+        let checkpoint = &self.0.checkpoint;
+        let src = checkpoint.call_source();
+        let layers = self.0.overlays().filter(|layer| layer.append_lens[tree_index] > 0);
+        let logs: SmallVec<[_; 2]> = layers
+            .map(|layer| (layer.overlay.append_log(tree_index), layer.append_lens[tree_index]))
+            .collect();
+        let mut leaves = Group::new();
+        for key in keys {
+            let is_in_memory = logs.iter().any(|(log, len)| log.prefetch(*len, key));
+            leaves.push(if is_in_memory { None } else { checkpoint.approach(&src, tree_index, key)? });
+        }
+        let mut values = Group::new();
+        for (key, leaf) in keys.iter().zip(&leaves) {
+            values.push(match logs.iter().find_map(|(log, len)| log.get(*len, key)) {
+                Some(value) => Some(Lent::Borrowed(value)),
+                None => checkpoint.lookup_in(&src, leaf.as_ref(), tree_index, key)?,
+            });
+        }
+        Ok(values)
     }
 
     /// Loads the values of these keys from the disk together, if [`View::reads_ahead`].
@@ -185,6 +207,7 @@ impl View {
     }
 
     /// Returns the owner's stamp of the newest commit in the view.
+    #[inline]
     pub fn stamp(&self) -> u64 {
         self.0.stamp
     }

@@ -219,14 +219,14 @@ impl DictionarySet {
     }
 
     /// Calls `see` with the value of `key`: from the file's cache, or else after decoding `frame` into `buffer`.
-    pub(crate) fn see_decoded(
+    pub(crate) fn see_decoded<T>(
         &self,
         source: DictionarySource<'_>,
         key: &AppendKey,
         frame: &[u8],
         buffer: &mut Vec<u8>,
-        see: impl FnOnce(&[u8]) -> Result<()>,
-    ) -> Result<()> {
+        see: impl FnOnce(&[u8]) -> Result<T>,
+    ) -> Result<T> {
         let cache = &source.pages.file().decoded;
         // Without a dictionary, the decoding fails.
         let dictionary = self.position_for(key).map_or(u64::MAX, |position| self.list[position].0.serial);

@@ -116,6 +116,26 @@ impl<'a> NodeKeys<'a> {
     }
 }
 
+/// The entries of a leaf that has no long key, no blob and no wide ends, for a walk over many of them.
+pub(crate) struct PlainLeaf<'a> {
+    key_ends: &'a [[u8; 2]],
+    value_ends: &'a [[u8; 2]],
+    pub(crate) keys: &'a [u8],
+    pub(crate) values: &'a [u8],
+}
+
+impl PlainLeaf<'_> {
+    /// Returns the place of an entry in `keys`, and that in `values`. A corrupt one may lie outside.
+    #[inline(always)]
+    pub(crate) fn spans(&self, index: usize) -> Option<[std::ops::Range<usize>; 2]> {
+        let span = |ends: &[[u8; 2]]| {
+            let end_of = |index: usize| ends.get(index).map(|end| usize::from(u16::from_le_bytes(*end)));
+            Some(end_of(index.wrapping_sub(1)).unwrap_or(0)..end_of(index)?)
+        };
+        Some([span(self.key_ends)?, span(self.value_ends)?])
+    }
+}
+
 /// Returns the first eight bytes of a key, filled up with zeros.
 #[inline]
 pub(crate) fn key_head(key: &[u8]) -> u64 {
@@ -276,6 +296,21 @@ impl NodeLayout {
     /// Returns key `index`. The first key of a branch is empty and must not be used as a key.
     pub fn key<'a>(&self, bytes: &'a [u8], index: usize) -> Result<KeyCell<'a>, DecodeError> {
         self.keys(bytes)?.get(index)
+    }
+
+    /// Returns `None` for any other node.
+    #[inline]
+    pub(crate) fn plain_leaf<'a>(&self, bytes: &'a [u8]) -> Option<PlainLeaf<'a>> {
+        if !self.leaf || self.wide || self.long_keys_at.is_some() || self.blobs_at.is_some() {
+            return None;
+        }
+        let ends = |at: usize| bytes.get(at..)?.as_chunks().0.get(..self.count);
+        Some(PlainLeaf {
+            key_ends: ends(self.key_ends_at)?,
+            value_ends: ends(self.seconds_at)?,
+            keys: bytes.get(self.keys_at..self.values_at)?,
+            values: bytes.get(self.values_at..self.used)?,
+        })
     }
 
     /// Returns true if some values of the leaf are blobs.

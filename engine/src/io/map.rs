@@ -3,8 +3,8 @@
 //!
 //! Owns      one read-only shared mapping. It reserves addresses far past the end of the file, so it never moves.
 //! Holds     1. the mapping lives as long as any `MapView` or `MapBytes` of it;
-//!           2. no byte that a `MapBytes` covers is written, punched or cut while it lives: the engine never rewrites
-//!              a page that a checkpoint or a reader can reach (invariant I3 in `checkpointer.rs`);
+//!           2. no byte that a `MapBytes` or a borrowed slice covers is written, punched or cut while it lives: the
+//!              engine never rewrites a page that a checkpoint or a reader can reach (I3 in `checkpointer.rs`);
 //!           3. bytes are handed out only after `probe` has confirmed that they can be read.
 //! Never     writes through the mapping, or interprets its bytes.
 
@@ -26,6 +26,7 @@ use super::sys::{self, MapRegistration};
 const QUERY_PAGES_MAX: usize = 256;
 
 /// Whether this process survives a call of `mincore`. In case of doubt it does without the call.
+#[cfg(target_os = "linux")]
 static MAY_CALL_MINCORE: LazyLock<bool> = LazyLock::new(|| {
     let cause = match sys::is_mincore_fatal() {
         Ok(false) => return true,
@@ -62,6 +63,7 @@ pub struct MapBytes {
 impl MapView {
     /// Maps `file` with `reserve` bytes of addresses. If the process may not have that many, tries half, a quarter,
     /// and so on. Fails if not even the file itself fits.
+    #[cfg(target_os = "linux")]
     pub(super) fn new(file: &File, path: &Path, reserve: u64) -> io::Result<MapView> {
         // The check may start a child process, which no read should wait for.
         LazyLock::force(&MAY_CALL_MINCORE);
@@ -95,6 +97,7 @@ impl MapView {
     }
 
     /// Returns the number of reserved address bytes. A file that outgrows them needs a new map.
+    #[inline]
     pub fn reserved(&self) -> u64 {
         self.0.map.len() as u64
     }
@@ -123,8 +126,9 @@ impl MapView {
     /// Makes sure that the range can be read, by loading it into memory. A failure that would be a `SIGBUS` at the
     /// first access becomes an error here. Costs one system call; once for each page is enough.
     pub fn probe(&self, offset: u64, len: usize) -> io::Result<()> {
-        let at = self.0.checked(offset, len);
+        #[cfg(target_os = "linux")]
         if !self.0.probe_by_read.load(Ordering::Relaxed) {
+            let at = self.0.checked(offset, len);
             match self.0.map.advise_range(Advice::PopulateRead, at, len) {
                 Ok(()) => return Ok(()),
                 Err(e) if Errno::from_io_error(&e) == Some(Errno::INVAL) || is_refusal(&e) => {
@@ -177,10 +181,34 @@ impl MapView {
         let offset = self.0.checked(offset, len);
         MapBytes { map: Arc::clone(&self.0), offset, len }
     }
+
+    /// Does the same as [`MapView::slice`] without a reference count. The caller must hold a checkpoint that reaches
+    /// the range for as long as it borrows it.
+    #[inline]
+    pub(crate) fn bytes(&self, offset: u64, len: usize) -> &[u8] {
+        self.0.bytes(offset, len)
+    }
+
+    /// Returns a counted reference to bytes that [`MapView::bytes`] has lent.
+    #[inline]
+    pub(crate) fn keep(&self, bytes: &[u8]) -> MapBytes {
+        self.slice(bytes.as_ptr().addr().wrapping_sub(self.0.map.as_ptr().addr()) as u64, bytes.len())
+    }
 }
 
 impl MappedRegion {
+    #[inline]
+    fn bytes(&self, offset: u64, len: usize) -> &[u8] {
+        let offset = self.checked(offset, len);
+        // SAFETY: the range lies inside the mapping (just checked), which lives as long as `self`. It is readable
+        // memory: the caller probes it before the first access (invariant 3), and a page that fails later raises
+        // SIGBUS, which ends the process. Nothing changes these bytes while they are in use (invariant 2), so no
+        // `&mut` to them exists and no write happens behind the compiler's back.
+        unsafe { std::slice::from_raw_parts(self.map.as_ptr().add(offset), len) }
+    }
+
     /// Returns `offset` as an index into the mapping. Panics if the range does not lie inside.
+    #[inline]
     fn checked(&self, offset: u64, len: usize) -> usize {
         let end = offset.checked_add(len as u64);
         assert!(
@@ -220,6 +248,7 @@ pub(super) fn absent_in_file(file: &File, offset: u64, len: usize) -> io::Result
 
 /// Returns the runs of kernel pages that `range` touches and that are not in the page cache. If the kernel does not
 /// report it, all pages count as present.
+#[cfg(target_os = "linux")]
 fn absent_ranges(map: &MmapRaw, range: Range<usize>) -> Vec<Range<usize>> {
     if !*MAY_CALL_MINCORE {
         return Vec::new();
@@ -244,17 +273,17 @@ fn absent_ranges(map: &MmapRaw, range: Range<usize>) -> Vec<Range<usize>> {
     absent
 }
 
+#[cfg(not(target_os = "linux"))]
+fn absent_ranges(_: &MmapRaw, _: Range<usize>) -> Vec<Range<usize>> {
+    Vec::new()
+}
+
 impl Deref for MapBytes {
     type Target = [u8];
 
     #[inline]
     fn deref(&self) -> &[u8] {
-        debug_assert!(self.offset + self.len <= self.map.map.len());
-        // SAFETY: `offset + len` lies inside the mapping (checked in `slice`), which lives as long as `self.map`. It
-        // is readable memory: the caller probed it (invariant 3), and a page that fails later raises SIGBUS, which
-        // ends the process. Nothing changes these bytes while `self` lives (invariant 2), so no `&mut` to them exists
-        // and no write happens behind the compiler's back.
-        unsafe { std::slice::from_raw_parts(self.map.map.as_ptr().add(self.offset), self.len) }
+        self.map.bytes(self.offset as u64, self.len)
     }
 }
 

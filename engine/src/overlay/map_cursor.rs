@@ -15,8 +15,10 @@ use super::run::{PackedCell, RunCell};
 use crate::tree::Bounds;
 
 /// The cells in the first copy, and the most in a later one.
-const CELLS_FIRST: usize = 16;
+const CELLS_FIRST: usize = 4;
 const CELLS_MAX: usize = 256;
+/// The first copy seldom needs more.
+const BYTES_FIRST: usize = 512;
 /// A copy ends once it has this many bytes.
 const BYTES_MAX: usize = 64 << 10;
 
@@ -110,6 +112,7 @@ impl CellBuffer {
 
     fn replace<'m>(&mut self, cells: impl Iterator<Item = PackedCell<'m>>) {
         self.bytes.clear();
+        self.bytes.reserve(BYTES_FIRST);
         self.is_full = false;
         for (before, packed) in cells.enumerate() {
             self.bytes.extend_from_slice(packed.0);

@@ -16,7 +16,7 @@ mod ordered;
 mod run;
 
 use std::ops::Bound;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, RwLock, RwLockReadGuard};
 
 use bytes::Bytes;
@@ -27,7 +27,7 @@ pub(crate) use ordered::OrderedMap;
 pub(crate) use run::RunCell;
 
 use crate::locktimes::{LockKind, LockTimes};
-use crate::schema::{AppendKey, ResolvedSchema, TreeKind};
+use crate::schema::{AppendKey, ResolvedSchema, TREES_MAX, TreeKind};
 
 /// The writer releases the lock once it has moved this many runs of a batch into the maps.
 const RUNS_A_MERGE: usize = 4;
@@ -37,12 +37,16 @@ const APPEND_OVERHEAD: usize = 64;
 /// A batch keeps room for this many entries of an append tree after its commit.
 const KEPT_ENTRIES_MAX: usize = 256;
 
+const _: () = assert!(TREES_MAX <= u32::BITS as usize, "each tree has a bit");
+
 #[derive(Debug)]
 pub(crate) struct Overlay {
     /// By index in the schema. `None` for ordered trees.
     append: Vec<Option<AppendLog>>,
     /// The standard lock, for its poison: after a panic in a merge cells may be missing, and no reader may see that.
     ordered: RwLock<OrderedHalf>,
+    /// A bit for each ordered tree, which is set before its first cell arrives. It spares other readers the lock.
+    written_trees: AtomicU32,
     bytes: AtomicU64,
     entries: AtomicU64,
     holds: Arc<LockTimes>,
@@ -128,6 +132,7 @@ impl Overlay {
         Self {
             append: append.collect(),
             ordered: RwLock::new(OrderedHalf { maps: maps(), incoming: maps(), stamp }),
+            written_trees: AtomicU32::new(0),
             bytes: AtomicU64::new(0),
             entries: AtomicU64::new(0),
             holds,
@@ -148,6 +153,7 @@ impl Overlay {
     }
 
     /// Returns the append log of the append tree at `tree_index`.
+    #[inline]
     pub(crate) fn append_log(&self, tree_index: usize) -> &AppendLog {
         self.append[tree_index].as_ref().expect("the tree at this place is an append tree")
     }
@@ -155,6 +161,12 @@ impl Overlay {
     /// Returns the lengths of all append logs by tree index. The length for an ordered tree is zero.
     pub(crate) fn append_lens(&self) -> impl Iterator<Item = usize> {
         self.append.iter().map(|log| log.as_ref().map_or(0, AppendLog::len))
+    }
+
+    /// Returns false if no commit that the caller can know of has written to this ordered tree.
+    #[inline]
+    pub(crate) fn has_written(&self, tree_index: usize) -> bool {
+        self.written_trees.load(Ordering::Acquire) & 1 << tree_index != 0
     }
 
     pub(crate) fn ordered(&self) -> RwLockReadGuard<'_, OrderedHalf> {
@@ -172,6 +184,11 @@ impl Overlay {
             bytes += new.iter().map(|(_, value)| value.len() + APPEND_OVERHEAD).sum::<usize>();
             log.extend(new.drain(..));
             new.shrink_to(KEPT_ENTRIES_MAX);
+        }
+        for (tree_index, map) in batch.ordered.iter().enumerate() {
+            if map.len() > 0 && !self.has_written(tree_index) {
+                self.written_trees.fetch_or(1 << tree_index, Ordering::Release);
+            }
         }
         let runs: usize = batch.ordered.iter().map(OrderedMap::run_count).sum();
         let grown = if runs <= RUNS_A_MERGE {

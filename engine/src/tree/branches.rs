@@ -9,18 +9,19 @@
 //!              holds for [`DIRECTORY_ENTRIES_MAX`].
 //! Never     remembers a value.
 
-use std::ops::Range;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 
 use super::TreeContext;
 use super::directory::LeafDirectory;
-use super::read::{Node, ValueRef};
+use super::extent::check_page;
+use super::read::Node;
 use crate::error::Result;
 use crate::format::DecodeError;
-use crate::page::{NodePtr, PageSource, TreeRoot};
+use crate::page::{ExtentBytes, Lent, NodePtr, PAGE_BYTES, PageSource, TreeRoot};
 use crate::recheck::rechecking;
 use crate::schema::AppendKey;
+use crate::treefile::CallSource;
 
 /// This many branches take about 14 MiB, and lead to about 4 GiB of leaves.
 const BRANCHES_MAX: usize = 256;
@@ -80,39 +81,73 @@ impl LeafAt<'_> {
         self.branch.share(self.index, key)
     }
 
-    /// Returns the place of the key's value in the leaf, if the directory knows it.
+    /// Returns the key's value, if the directory knows its place and its pages need no check.
     #[inline]
-    pub(crate) fn known_place(&self, key: u128) -> Option<Range<usize>> {
-        self.directory()?.find(key)
+    pub(crate) fn known_value<'s>(&self, src: &CallSource<'s>, key: u128) -> Option<&'s [u8]> {
+        src.verified_bytes(self.ptr.page, self.directory()?.find(key)?)
     }
 
-    pub(crate) fn get<S: PageSource>(
+    /// Returns the key's value after a check of its pages, if the directory knows its place and their checksums.
+    fn checked_value<'s>(
         &self,
-        src: &S,
+        src: &CallSource<'s>,
         ctx: &TreeContext,
-        key: &[u8],
-    ) -> Result<Option<ValueRef>> {
-        let open = || Node::open(src, ctx, self.ptr, 0, self.parent_birth);
+        key: u128,
+    ) -> Result<Option<&'s [u8]>> {
+        let Some(directory) = self.directory() else { return Ok(None) };
+        let Some(place) = directory.find(key).filter(|place| !place.is_empty()) else { return Ok(None) };
+        let NodePtr { page: first, npages, birth, .. } = *self.ptr;
+        let pages = place.start / PAGE_BYTES..place.end.div_ceil(PAGE_BYTES);
+        if !pages.clone().all(|page| directory.page_crc(page).is_some()) {
+            return Ok(None);
+        }
+        let (leaf, _) = <&[u8]>::fetch(src, first, npages.into(), false)?;
+        if pages.len() > 1 {
+            src.read_ahead(first.plus(pages.start as u64), pages.len() as u32);
+        }
+        for page in pages {
+            let id = first.plus(page as u64);
+            if !src.is_verified(id) {
+                src.probe(id, 1)?;
+                let stated = directory.page_crc(page).expect("each page has one");
+                check_page(ctx, first, birth, page, &leaf[page * PAGE_BYTES..][..PAGE_BYTES], stated)?;
+                src.set_verified(id);
+            }
+        }
+        Ok(Some(&leaf[place]))
+    }
+
+    /// Looks for a key whose value is not [known](LeafAt::known_value). The source must lend.
+    pub(crate) fn search<'s>(
+        &self,
+        src: &CallSource<'s>,
+        ctx: &TreeContext,
+        key: &AppendKey,
+    ) -> Result<Option<Lent<'s>>> {
+        if let Some(value) = self.checked_value(src, ctx, u128::from_be_bytes(*key))? {
+            return Ok(Some(Lent::Borrowed(value)));
+        }
+        // Beside a read from the disk, making the directory costs nothing.
+        let is_on_disk = || !src.is_verified(self.ptr.page) && src.read_ahead(self.ptr.page, 1);
         let CachedLeaf { reads, directory } = &self.branch.leaves[self.index];
         let is_due = directory.get().is_none()
             && self.directory_entries.load(Ordering::Relaxed) < DIRECTORY_ENTRIES_MAX
-            && reads.fetch_add(1, Ordering::Relaxed) >= READS_BEFORE_DIRECTORY;
+            && (reads.fetch_add(1, Ordering::Relaxed) >= READS_BEFORE_DIRECTORY || is_on_disk());
+        if !is_due {
+            return Node::<&[u8]>::open_as(src, ctx, self.ptr, 0, self.parent_birth)?
+                .into_value_of(src, ctx, key, None);
+        }
         // A directory outlasts the pages that it is made from, so it must not rely on an old check of them.
-        let leaf = if is_due { rechecking(open)? } else { open()? };
-        if is_due {
-            let count =
-                |_: &LeafDirectory| _ = self.directory_entries.fetch_add(leaf.count(), Ordering::Relaxed);
-            directory.get_or_init(|| LeafDirectory::of(&leaf).inspect(count));
-        }
-        match leaf.search(src, ctx, key, 0)? {
-            Ok(index) => leaf.into_value(src, ctx, index).map(Some),
-            Err(_) => Ok(None),
-        }
+        let leaf = rechecking(|| Node::open(src.file_source(), ctx, self.ptr, 0, self.parent_birth))?;
+        let count = |_: &LeafDirectory| _ = self.directory_entries.fetch_add(leaf.count(), Ordering::Relaxed);
+        directory.get_or_init(|| LeafDirectory::of(&leaf).inspect(count));
+        leaf.into_value_of(src, ctx, key, None)
     }
 }
 
 impl BranchCache {
     /// Returns `None` if no remembered branch can lead to the leaf. Every call must pass the same root.
+    #[inline]
     pub(crate) fn leaf_of<'a, S: PageSource>(
         &'a self,
         src: &S,

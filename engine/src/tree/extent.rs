@@ -8,7 +8,7 @@
 //! Never     writes, or decodes a node.
 
 use std::cell::Cell;
-use std::ops::Range;
+use std::ops::{Deref, Range};
 
 use super::TreeContext;
 use crate::error::Error;
@@ -17,7 +17,7 @@ use crate::format::header::{EXTENT_PAGES_MAX, HeaderKind, NODE_PAGES_MAX, PageHe
 use crate::format::{DecodeError, crc};
 use crate::io::prefetch;
 use crate::mutants::planted;
-use crate::page::{PAGE_BYTES, PageBuf, PageId, PageSource};
+use crate::page::{ExtentBytes, PAGE_BYTES, PageBuf, PageId, PageSource};
 
 /// What a pointer or a blob reference says about the extent that it leads to.
 pub(super) struct ExpectedExtent {
@@ -61,15 +61,15 @@ impl ExpectedExtent {
     }
 }
 
-/// The first bytes of a node hold its arrays and keys. They are loaded together, before the search needs them.
-const AHEAD_BYTES: usize = 640;
+/// The first bytes of a leaf hold its arrays. They are loaded together, before the search needs them.
+const AHEAD_BYTES: usize = 896;
 
 /// A leaf of at most this many pages is read from the disk as a whole.
 const WHOLE_LEAF_PAGES_MAX: u16 = 2;
 
 /// The bytes of an extent. Its header is checked, and each page is verified when it is touched.
-pub(super) struct ExtentBuf {
-    pub buf: PageBuf,
+pub(super) struct ExtentBuf<B = PageBuf> {
+    pub buf: B,
     pub head: PageHeader,
     /// One bit for each of the first 64 pages: the page is verified.
     touched: Cell<u64>,
@@ -93,6 +93,23 @@ impl ExtentBuf {
     where
         S: PageSource + ?Sized,
     {
+        ExtentBuf::open_as(src, ctx, want, parent_birth)
+    }
+}
+
+impl<B: Deref<Target = [u8]>> ExtentBuf<B> {
+    /// Does the same as [`ExtentBuf::open`], with bytes of any form.
+    #[inline(always)]
+    pub(super) fn open_as<'a, S>(
+        src: &S,
+        ctx: &TreeContext,
+        want: &ExpectedExtent,
+        parent_birth: u64,
+    ) -> Result<ExtentBuf<B>, Error>
+    where
+        S: PageSource + ?Sized,
+        B: ExtentBytes<'a, S>,
+    {
         let pages_max = if want.blob { EXTENT_PAGES_MAX } else { NODE_PAGES_MAX };
         let bad = |what, expected: u64, found: u64| {
             ctx.corrupt(want.page, DecodeError::new(what, 0, expected, found))
@@ -103,9 +120,7 @@ impl ExtentBuf {
         if want.birth > parent_birth {
             return Err(bad("birth of a pointer's target", parent_birth, want.birth));
         }
-        let copy = if want.level == 0 { src.uncached_copy(want.page, want.npages.into())? } else { None };
-        let is_copy = copy.is_some();
-        let buf = copy.map_or_else(|| src.extent(want.page, want.npages.into()), Ok)?;
+        let (buf, is_copy) = B::fetch(src, want.page, want.npages.into(), want.level == 0)?;
         if buf.len() != usize::from(want.npages) * PAGE_BYTES {
             return Err(bad(
                 "bytes of an extent",
@@ -129,8 +144,10 @@ impl ExtentBuf {
                 return Err(bad("checksum of a header page", crc.into(), sum.into()));
             }
         }
-        if !want.blob {
+        if !want.blob && want.level == 0 {
             prefetch(&buf[..AHEAD_BYTES]);
+            // This has the processor translate the address of the values meanwhile.
+            prefetch(&buf[buf.len() - PAGE_BYTES]);
         }
         let head = PageHeader::decode(&buf).map_err(|fault| ctx.corrupt(want.page, fault))?;
         let blob = head.kind == HeaderKind::Blob;
@@ -151,6 +168,19 @@ impl ExtentBuf {
             requested_end: Cell::new(0),
             is_copy,
         })
+    }
+
+    /// Returns the same extent with borrowed bytes.
+    #[inline]
+    pub(super) fn borrowed(&self) -> ExtentBuf<&[u8]> {
+        ExtentBuf {
+            buf: &self.buf,
+            head: self.head,
+            touched: self.touched.clone(),
+            probed: self.probed.clone(),
+            requested_end: self.requested_end.clone(),
+            is_copy: self.is_copy,
+        }
     }
 
     /// Probes all pages with one call, for a caller that will read them all. If that fails, `touch` later finds the
@@ -193,44 +223,52 @@ impl ExtentBuf {
         (first..=last).try_for_each(|page| self.touch_page(src, ctx, page, last))
     }
 
-    /// Verifies one page. The caller needs the pages up to `last` too.
+    /// Verifies one page, unless that is done. The caller needs the pages up to `last` too.
+    #[inline]
     fn touch_page<S>(&self, src: &S, ctx: &TreeContext, page: usize, last: usize) -> Result<(), Error>
     where
         S: PageSource + ?Sized,
     {
-        let id = self.head.page.plus(page as u64);
-        if page > 0 && (self.is_copy || !src.is_verified(id)) {
-            let at = page * PAGE_BYTES;
-            let outside = || {
-                self.fault(
-                    ctx,
-                    DecodeError::new("page of an extent", 16, self.head.npages.into(), page as u64),
-                )
-            };
-            let stated = page_crc(&self.buf[..PAGE_BYTES], page).ok_or_else(outside)?;
-            let bytes = self.buf.get(at..at + PAGE_BYTES).ok_or_else(outside)?;
-            if !self.probed.get() {
-                let end = usize::from(self.head.npages).min(last + 1);
-                if end > page + 1 && self.requested_end.get() != end {
-                    self.requested_end.set(end);
-                    src.read_ahead(id, (end - page) as u32);
-                }
-                src.probe(id, 1)?;
-            }
-            let sum = crc::page(crc::salt(ctx.uuid, id, self.head.birth), bytes);
-            if sum != stated && !planted("tree-page-checksum-ignored") {
-                return Err(
-                    self.fault(ctx, DecodeError::new("checksum of a page", at, stated.into(), sum.into()))
-                );
-            }
-            if !self.is_copy {
-                src.set_verified(id);
-            }
+        if page > 0 && (self.is_copy || !src.is_verified(self.head.page.plus(page as u64))) {
+            self.verify_page(src, ctx, page, last)?;
         }
         if page < 64 {
             self.touched.set(self.touched.get() | 1 << page);
         }
         Ok(())
+    }
+
+    #[inline(never)]
+    fn verify_page<S>(&self, src: &S, ctx: &TreeContext, page: usize, last: usize) -> Result<(), Error>
+    where
+        S: PageSource + ?Sized,
+    {
+        let id = self.head.page.plus(page as u64);
+        let at = page * PAGE_BYTES;
+        let outside = || {
+            self.fault(ctx, DecodeError::new("page of an extent", 16, self.head.npages.into(), page as u64))
+        };
+        let stated = page_crc(&self.buf[..PAGE_BYTES], page).ok_or_else(outside)?;
+        let bytes = self.buf.get(at..at + PAGE_BYTES).ok_or_else(outside)?;
+        if !self.probed.get() {
+            let end = usize::from(self.head.npages).min(last + 1);
+            if end > page + 1 && self.requested_end.get() != end {
+                self.requested_end.set(end);
+                src.read_ahead(id, (end - page) as u32);
+            }
+            src.probe(id, 1)?;
+        }
+        check_page(ctx, self.head.page, self.head.birth, page, bytes, stated)?;
+        if !self.is_copy {
+            src.set_verified(id);
+        }
+        Ok(())
+    }
+
+    /// Returns true if no page of the extent needs a check. It verifies none.
+    #[inline]
+    pub(super) fn is_verified<S: PageSource + ?Sized>(&self, src: &S) -> bool {
+        !self.is_copy && (1..self.head.npages).all(|page| src.is_verified(self.head.page.plus(page.into())))
     }
 
     pub(super) fn fault(&self, ctx: &TreeContext, fault: DecodeError) -> Error {
@@ -241,6 +279,23 @@ impl ExtentBuf {
     pub(super) fn bytes(&self) -> &[u8] {
         &self.buf
     }
+}
+
+/// Compares page number `page` of the extent at `first` with the checksum that its header page states.
+pub(super) fn check_page(
+    ctx: &TreeContext,
+    first: PageId,
+    birth: u64,
+    page: usize,
+    bytes: &[u8],
+    stated: u32,
+) -> Result<(), Error> {
+    let sum = crc::page(crc::salt(ctx.uuid, first.plus(page as u64), birth), bytes);
+    if sum != stated && !planted("tree-page-checksum-ignored") {
+        let fault = DecodeError::new("checksum of a page", page * PAGE_BYTES, stated.into(), sum.into());
+        return Err(ctx.corrupt(first, fault));
+    }
+    Ok(())
 }
 
 /// Walks the segments of a blob. Calls `each` with each extent and its content.

@@ -34,7 +34,7 @@ pub(crate) use items::shared_len;
 pub(crate) use merge::{DroppedValues, merge_with};
 pub use merge::{delete_sorted, merge};
 pub use read::{ValueRef, get, weight};
-pub(crate) use read::{join_into, nth_entry};
+pub(crate) use read::{join_into, lookup, nth_entry};
 pub use relocate::{FileTail, RelocateResult, relocate};
 pub(crate) use scan::scan;
 pub use scan::{Bounds, ScanMode};

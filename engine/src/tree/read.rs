@@ -16,10 +16,19 @@ use crate::format::DecodeError;
 use crate::format::blob::BlobRef;
 use crate::format::header::NODE_PAGES_MAX;
 use crate::format::node::{KEY_HEAD_BYTES, KeyCell, NodeLayout, ValueCell, key_head};
-use crate::page::{NodePtr, PageBuf, PageSource, TreeRoot};
+use crate::io::prefetch;
+use crate::page::{ExtentBytes, Lent, NodePtr, PageBuf, PageSource, TreeRoot};
 
 /// The maximum number of nodes that a walk reads ahead.
 const SIBLINGS_AHEAD_MAX: usize = 32;
+
+/// A search loads this many entries on each side of its guess. Among 200 random keys, the guess is seldom off by more.
+const GUESS_RADIUS: usize = 12;
+/// It loads at most this much of their keys, and of their values.
+const GUESS_BYTES_MAX: usize = 1024;
+
+/// Where in a node a key probably is, from 0 to 1.
+pub(super) type Guess = Option<f32>;
 
 /// A value, and a reference that keeps its bytes in memory.
 #[derive(Clone, Debug)]
@@ -50,16 +59,37 @@ pub fn get<S>(src: &S, ctx: &TreeContext, root: &TreeRoot, key: &[u8]) -> Result
 where
     S: PageSource + ?Sized,
 {
-    let Some((mut node, mut level)) = open_root(src, ctx, root)? else { return Ok(None) };
+    let held = |value| match value {
+        Lent::Held(bytes) => ValueRef(bytes),
+        Lent::Borrowed(_) => unreachable!("a counted extent has counted parts"),
+    };
+    Ok(lookup::<PageBuf, S>(src, ctx, root, key)?.map(held))
+}
+
+/// Does the same as [`get`], with extents of the form `B`.
+#[inline]
+pub(crate) fn lookup<'a, B, S>(
+    src: &S,
+    ctx: &TreeContext,
+    root: &TreeRoot,
+    key: &[u8],
+) -> Result<Option<Lent<'a>>, Error>
+where
+    S: PageSource + ?Sized,
+    B: ExtentBytes<'a, S>,
+{
+    let Some((mut ptr, mut level)) = root_of(ctx, root)? else { return Ok(None) };
+    let mut parent_birth = ctx.seq;
+    let mut guess = None;
     while level > 0 {
+        let branch = Node::<B>::open_as(src, ctx, &ptr, level, parent_birth)?;
+        let index = branch.child_index_near(src, ctx, key, guess)?;
+        ptr = branch.child(ctx, index)?;
+        guess = branch.guess_in_child(index, key);
+        parent_birth = branch.birth();
         level -= 1;
-        let index = node.child_index(src, ctx, key)?;
-        node = Node::open(src, ctx, &node.child(ctx, index)?, level, node.birth())?;
     }
-    match node.search(src, ctx, key, 0)? {
-        Ok(index) => node.into_value(src, ctx, index).map(Some),
-        Err(_) => Ok(None),
-    }
+    Node::<B>::open_as(src, ctx, &ptr, 0, parent_birth)?.into_value_of(src, ctx, key, guess)
 }
 
 /// Returns the weight of all entries between two keys. For each bound it reads one node on each level, and the values
@@ -143,7 +173,7 @@ where
     }
     let mut key = Vec::new();
     node.full_key(src, ctx, rank as usize, &mut key)?;
-    Ok((key, node.into_value(src, ctx, rank as usize)?))
+    Ok((key, node.value(src, ctx, rank as usize)?))
 }
 
 /// Returns the root node and its level.
@@ -151,22 +181,27 @@ pub(super) fn open_root<S>(src: &S, ctx: &TreeContext, root: &TreeRoot) -> Resul
 where
     S: PageSource + ?Sized,
 {
-    let Some(ptr) = &root.ptr else { return Ok(None) };
+    let Some((ptr, level)) = root_of(ctx, root)? else { return Ok(None) };
+    Ok(Some((Node::open(src, ctx, &ptr, level, ctx.seq)?, level)))
+}
+
+/// Returns the pointer to the root node, and its level.
+#[inline]
+pub(super) fn root_of(ctx: &TreeContext, root: &TreeRoot) -> Result<Option<(NodePtr, u8)>, Error> {
+    let Some(ptr) = root.ptr else { return Ok(None) };
     let Some(level) = root.height.checked_sub(1) else {
         return Err(ctx.corrupt(ptr.page, DecodeError::new("height of a tree with a root", 0, 1, 0)));
     };
-    Ok(Some((Node::open(src, ctx, ptr, level, ctx.seq)?, level)))
+    Ok(Some((ptr, level)))
 }
 
 /// A leaf or branch whose header, arrays and keys are verified.
-pub(super) struct Node {
-    extent: ExtentBuf,
+pub(super) struct Node<B = PageBuf> {
+    extent: ExtentBuf<B>,
     layout: NodeLayout,
 }
 
 impl Node {
-    /// It is inlined, so that a point read does not copy the node from one stack frame to the next.
-    #[inline(always)]
     pub(super) fn open<S>(
         src: &S,
         ctx: &TreeContext,
@@ -177,14 +212,71 @@ impl Node {
     where
         S: PageSource + ?Sized,
     {
+        Node::open_as(src, ctx, ptr, level, parent_birth)
+    }
+
+    pub(super) fn value<S>(&self, src: &S, ctx: &TreeContext, index: usize) -> Result<ValueRef, Error>
+    where
+        S: PageSource + ?Sized,
+    {
+        match self.value_cell(src, ctx, index)? {
+            ValueCell::Inline(span) => Ok(ValueRef(self.extent.buf.clone().slice(span))),
+            ValueCell::Blob(blob) => read_blob(src, ctx, &blob, self.birth()).map(ValueRef),
+        }
+    }
+
+    /// Does the same as [`Node::value`], but writes into `out`. This is cheap if `out` already holds a value of this
+    /// node.
+    pub(crate) fn value_into<S>(
+        &self,
+        src: &S,
+        ctx: &TreeContext,
+        index: usize,
+        out: &mut ValueRef,
+    ) -> Result<(), Error>
+    where
+        S: PageSource + ?Sized,
+    {
+        if self.layout.has_blobs() {
+            *out = self.value(src, ctx, index)?;
+            return Ok(());
+        }
+        let bytes = self.extent.bytes();
+        let span = self.layout.value_span(bytes, index).map_err(|fault| self.extent.fault(ctx, fault))?;
+        self.extent.touch(src, ctx, span.clone())?;
+        out.0.set_slice(&self.extent.buf, span);
+        Ok(())
+    }
+}
+
+impl<B: Deref<Target = [u8]>> Node<B> {
+    /// It is inlined, so that a point read does not copy the node from one stack frame to the next.
+    #[inline(always)]
+    pub(super) fn open_as<'a, S>(
+        src: &S,
+        ctx: &TreeContext,
+        ptr: &NodePtr,
+        level: u8,
+        parent_birth: u64,
+    ) -> Result<Node<B>, Error>
+    where
+        S: PageSource + ?Sized,
+        B: ExtentBytes<'a, S>,
+    {
         let NodePtr { page, npages, crc, birth, weight: _ } = *ptr;
         let want = ExpectedExtent { page, npages, crc, birth, blob: false, level };
-        let extent = ExtentBuf::open(src, ctx, &want, parent_birth)?;
+        let extent = ExtentBuf::<B>::open_as(src, ctx, &want, parent_birth)?;
         let mut layout = NodeLayout::open(&extent.head).map_err(|fault| extent.fault(ctx, fault))?;
         extent.touch(src, ctx, 0..layout.arrays_end())?;
         layout.close(extent.bytes()).map_err(|fault| extent.fault(ctx, fault))?;
         extent.touch(src, ctx, 0..layout.keys_end())?;
         Ok(Node { extent, layout })
+    }
+
+    /// Returns the same node with borrowed bytes.
+    #[inline]
+    pub(super) fn borrowed(&self) -> Node<&[u8]> {
+        Node { extent: self.extent.borrowed(), layout: self.layout }
     }
 
     #[inline]
@@ -200,7 +292,7 @@ impl Node {
         self.extent.head.birth
     }
 
-    pub(super) fn extent(&self) -> &ExtentBuf {
+    pub(super) fn extent(&self) -> &ExtentBuf<B> {
         &self.extent
     }
 
@@ -236,6 +328,7 @@ impl Node {
     }
 
     /// Returns what the node stores for the value: the value's place, or its blob reference.
+    #[inline]
     pub(crate) fn value_cell<S>(&self, src: &S, ctx: &TreeContext, index: usize) -> Result<ValueCell, Error>
     where
         S: PageSource + ?Sized,
@@ -246,49 +339,35 @@ impl Node {
         self.layout.value_at(self.extent.bytes(), index, span).map_err(fault)
     }
 
-    pub(super) fn value<S>(&self, src: &S, ctx: &TreeContext, index: usize) -> Result<ValueRef, Error>
-    where
-        S: PageSource + ?Sized,
-    {
-        match self.value_cell(src, ctx, index)? {
-            ValueCell::Inline(span) => Ok(ValueRef(self.extent.buf.clone().slice(span))),
-            ValueCell::Blob(blob) => read_blob(src, ctx, &blob, self.birth()).map(ValueRef),
-        }
-    }
-
-    /// Does the same as [`Node::value`], for a caller that no longer needs the node.
     #[inline]
-    pub(crate) fn into_value<S>(self, src: &S, ctx: &TreeContext, index: usize) -> Result<ValueRef, Error>
+    pub(super) fn into_value<'a, S>(self, src: &S, ctx: &TreeContext, index: usize) -> Result<Lent<'a>, Error>
     where
         S: PageSource + ?Sized,
+        B: ExtentBytes<'a, S>,
     {
         match self.value_cell(src, ctx, index)? {
-            ValueCell::Inline(span) => Ok(ValueRef(self.extent.buf.slice(span))),
-            ValueCell::Blob(blob) => read_blob(src, ctx, &blob, self.birth()).map(ValueRef),
+            ValueCell::Inline(span) => Ok(self.extent.buf.into_part(span)),
+            ValueCell::Blob(blob) => read_blob(src, ctx, &blob, self.birth()).map(Lent::Held),
         }
     }
 
-    /// Does the same as [`Node::value`], but writes into `out`. This is cheap if `out` already holds a value of this
-    /// node.
-    pub(crate) fn value_into<S>(
-        &self,
+    /// Returns the value of `key` in a leaf.
+    #[inline]
+    pub(super) fn into_value_of<'a, S>(
+        self,
         src: &S,
         ctx: &TreeContext,
-        index: usize,
-        out: &mut ValueRef,
-    ) -> Result<(), Error>
+        key: &[u8],
+        guess: Guess,
+    ) -> Result<Option<Lent<'a>>, Error>
     where
         S: PageSource + ?Sized,
+        B: ExtentBytes<'a, S>,
     {
-        if self.layout.has_blobs() {
-            *out = self.value(src, ctx, index)?;
-            return Ok(());
+        match self.search_near(src, ctx, key, 0, guess)? {
+            Ok(index) => self.into_value(src, ctx, index).map(Some),
+            Err(_) => Ok(None),
         }
-        let bytes = self.extent.bytes();
-        let span = self.layout.value_span(bytes, index).map_err(|fault| self.extent.fault(ctx, fault))?;
-        self.extent.touch(src, ctx, span.clone())?;
-        out.0.set_slice(&self.extent.buf, span);
-        Ok(())
     }
 
     /// Writes the whole key `index` into `out`. The first key of a branch is empty.
@@ -327,10 +406,52 @@ impl Node {
     where
         S: PageSource + ?Sized,
     {
-        match self.search(src, ctx, key, 1)? {
+        self.child_index_near(src, ctx, key, None)
+    }
+
+    #[inline]
+    pub(super) fn child_index_near<S>(
+        &self,
+        src: &S,
+        ctx: &TreeContext,
+        key: &[u8],
+        guess: Guess,
+    ) -> Result<usize, Error>
+    where
+        S: PageSource + ?Sized,
+    {
+        match self.search_near(src, ctx, key, 1, guess)? {
             Ok(index) => Ok(index),
             Err(index) => Ok(index - 1),
         }
+    }
+
+    /// Returns how far `key` lies between the separators around the child that covers it.
+    #[inline]
+    pub(super) fn guess_in_child(&self, index: usize, key: &[u8]) -> Guess {
+        let bytes = self.extent.bytes();
+        let keys = self.layout.keys(bytes).ok().filter(|_| index > 0 && index + 1 < self.count())?;
+        let low = keys.head(index)?;
+        let width = keys.head(index + 1)?.checked_sub(low).filter(|width| *width > 0)?;
+        let head = key_head(key.get(self.layout.prefix(bytes).ok()?.len()..)?);
+        Some(head.checked_sub(low)? as f32 / width as f32)
+    }
+
+    /// Begins to load the entries around a guess, keys and values together. Returns the first and the last of them.
+    #[inline]
+    fn approach(&self, guess: f32) -> [usize; 2] {
+        let last = self.count() - 1;
+        let middle = last.min((guess * self.count() as f32) as usize);
+        let edges = [middle.saturating_sub(GUESS_RADIUS), last.min(middle + GUESS_RADIUS)];
+        if let Some(leaf) = self.layout.plain_leaf(self.extent.bytes())
+            && let [Some(low), Some(high)] = edges.map(|index| leaf.spans(index))
+        {
+            for (part, cells) in [leaf.keys, leaf.values].into_iter().enumerate() {
+                let start = low[part].start;
+                prefetch(cells.get(start..high[part].end.min(start + GUESS_BYTES_MAX)).unwrap_or_default());
+            }
+        }
+        edges
     }
 
     /// Searches for `key` among the entries from `first` on. Returns `Ok` with its index, or `Err` with the index
@@ -345,6 +466,23 @@ impl Node {
     where
         S: PageSource + ?Sized,
     {
+        self.search_near(src, ctx, key, first, None)
+    }
+
+    /// Does the same, and looks on both sides of a guess first. Each probe of a plain binary search would wait for
+    /// memory in turn.
+    pub(super) fn search_near<S>(
+        &self,
+        src: &S,
+        ctx: &TreeContext,
+        key: &[u8],
+        first: usize,
+        guess: Guess,
+    ) -> Result<Result<usize, usize>, Error>
+    where
+        S: PageSource + ?Sized,
+    {
+        let mut probes = guess.map_or([usize::MAX; 2], |guess| self.approach(guess));
         let bytes = self.extent.bytes();
         let fault = |fault| self.extent.fault(ctx, fault);
         let mut low = first;
@@ -361,7 +499,8 @@ impl Node {
         let keys = self.layout.keys(bytes).map_err(fault)?;
         let head = key_head(rest);
         while low < high {
-            let middle = low + (high - low) / 2;
+            let middle = if (low..high).contains(&probes[0]) { probes[0] } else { low + (high - low) / 2 };
+            probes = [probes[1], usize::MAX];
             let order = match keys.head(middle) {
                 Some(other) if other != head => other.cmp(&head),
                 // The first eight bytes are equal, or one key ends within them and the other continues with zeros.
