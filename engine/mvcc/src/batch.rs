@@ -13,12 +13,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
-use cairn_engine::{CommitMeta, Error, HAS_DEBUG_ASSERTIONS, WriteTxn};
+use cairn_engine::{CommitMeta, Error, FEATURES, HAS_DEBUG_ASSERTIONS, WriteTxn};
 
 use crate::attach::{attachment, keys_of_lease, next_key_of_lease};
-use crate::cell::{self, IndexCell, LiveKey};
+use crate::cell::{self, COPY_BYTES_MAX, IndexCell, LiveKey};
 use crate::counts::BatchCounts;
 use crate::hist;
+use crate::holds::RevisionHold;
 use crate::index::{TreeSource, WriterView, cell_of, record_at, small_scan};
 use crate::kv::{KvRef, StoredPair};
 use crate::meta::StoreMeta;
@@ -30,7 +31,8 @@ use crate::outcome::{
 use crate::purge::{AppliedCompaction, Purger};
 use crate::revision::Revision;
 use crate::shared::SharedStore;
-use crate::trees::{ATTACH, HIST, IDX, REV, REVISION_BYTES, SmallTree, damaged};
+use crate::store::StoreOwner;
+use crate::trees::{ATTACH, HIST, IDX, INDEX_COPIES, REV, REVISION_BYTES, SmallTree, damaged};
 use crate::write_memory::{CHANGE_BYTES, KEY_COPIES};
 
 /// A revision at or above every change.
@@ -44,7 +46,12 @@ pub struct Batch<'s> {
     meta: StoreMeta,
     /// The lowest revision that a reader may still request. Index cells lose older revisions.
     floor: i64,
-    /// The events of the current request.
+    owner: StoreOwner,
+    revision_before: i64,
+    /// A cell of this batch has a copy of its value.
+    has_copies: bool,
+    /// The number of changes of the current request, and their events if the owner needs them.
+    changes_under_way: i64,
     events: Vec<Event>,
     changes: Changes,
     tally: BatchCounts,
@@ -71,7 +78,11 @@ impl Batch<'_> {
 }
 
 impl<'s> Batch<'s> {
-    pub(crate) fn begin(shared: &'s SharedStore, purger: &'s mut Purger) -> Result<Batch<'s>, Error> {
+    pub(crate) fn begin(
+        shared: &'s SharedStore,
+        purger: &'s mut Purger,
+        owner: StoreOwner,
+    ) -> Result<Batch<'s>, Error> {
         let txn = shared.db.begin()?;
         let meta = StoreMeta::of_commit(txn.meta())?;
         // The floor stays the same for the whole batch: a view from before the commit reads at or above today's
@@ -83,6 +94,10 @@ impl<'s> Batch<'s> {
             txn,
             meta,
             floor,
+            owner,
+            revision_before: meta.revision,
+            has_copies: false,
+            changes_under_way: 0,
             events: Vec::new(),
             changes: Vec::new(),
             tally: BatchCounts::default(),
@@ -229,10 +244,15 @@ impl<'s> Batch<'s> {
             return Err(failed);
         }
         // The next batch would otherwise give the revision of these changes out again.
-        assert!(self.events.is_empty(), "every request has ended before the commit");
+        assert_eq!(self.changes_under_way, 0, "every request has ended before the commit");
         // `StoreMeta::read` would refuse these revisions as damage, also after a restart.
         assert!(self.meta.compact <= self.meta.revision, "the compact revision is not in the future");
         let meta = CommitMeta { applied_index, applied_term, owner: self.meta.encode() };
+        if self.has_copies && self.txn.get(&FEATURES, INDEX_COPIES)?.is_none() {
+            self.txn.put_slice(&FEATURES, INDEX_COPIES, b"", 1);
+        }
+        let written = self.txn.written_keys(&IDX, Bound::Unbounded);
+        self.shared.dead_ranges.note_commit([self.revision_before, self.meta.revision], written);
         self.txn.commit(meta, self.meta.revision as u64)?;
         self.tally.add_scanned(self.scanned.load(Relaxed));
         self.shared.counters.add(self.tally.counts());
@@ -254,7 +274,7 @@ impl<'s> Batch<'s> {
         }
         let is_refused = done.is_err() && self.failed.is_none();
         if HAS_DEBUG_ASSERTIONS {
-            assert!(!is_refused || self.events.is_empty(), "a refused request has written nothing");
+            assert!(!is_refused || self.changes_under_way == 0, "a refused request has written nothing");
         }
         done
     }
@@ -262,21 +282,33 @@ impl<'s> Batch<'s> {
     /// Ends the current request. If it changed something, this completes one revision.
     pub(crate) fn end_request(&mut self) {
         self.tally.end();
+        self.meta.revision = self.revision_under_way();
+        self.changes_under_way = 0;
         if !self.events.is_empty() {
-            self.meta.revision += 1;
             let events = std::mem::take(&mut self.events);
             self.changes.push(Arc::new(RevisionEvents { main: self.meta.revision, events }));
         }
     }
 
+    /// Returns true if the batch has changed one of these keys.
+    pub(crate) fn has_changed(&self, keys: &KeyRange) -> bool {
+        self.txn.written_keys(&IDX, Bound::Included(&keys.key)).next().is_some_and(|key| keys.contains(key))
+    }
+
+    /// Holds the changes of this batch, but none before the revision `from`.
+    pub(crate) fn hold_own_changes(&self, from: i64) -> RevisionHold {
+        let hold = self.shared.holds.take(from.max(self.revision_before + 1));
+        hold.expect("the floor rises only between two batches, and not above a committed revision")
+    }
+
     /// Returns the store's revision as the current request sees it.
     pub(crate) fn revision_under_way(&self) -> i64 {
-        self.meta.revision + i64::from(!self.events.is_empty())
+        self.meta.revision + i64::from(self.changes_under_way > 0)
     }
 
     /// Returns the revision of the next change.
     fn next_change(&self) -> Revision {
-        Revision::new(self.meta.revision + 1, self.events.len() as i64)
+        Revision::new(self.meta.revision + 1, self.changes_under_way)
     }
 
     /// Ends the compares of the current transaction, for the counters.
@@ -293,10 +325,10 @@ impl<'s> Batch<'s> {
         }
         let at = if op.revision > 0 {
             Revision::end_of(op.revision)
-        } else if self.events.is_empty() {
+        } else if self.changes_under_way == 0 {
             Revision::end_of(self.meta.revision)
         } else {
-            Revision::new(self.meta.revision + 1, self.events.len() as i64 - 1)
+            Revision::new(self.meta.revision + 1, self.changes_under_way - 1)
         };
         // A compaction at this revision keeps only the state at its end. A read in the middle depends on the revision
         // before.
@@ -337,6 +369,13 @@ impl<'s> Batch<'s> {
         Ok(PutDone { revision: self.revision_under_way(), prev_kv })
     }
 
+    /// Writes a put without a lease. It takes borrowed bytes, and has no response.
+    pub(crate) fn put_plain(&mut self, key: &[u8], value: &[u8]) -> Result<(), Error> {
+        let found = self.trees().get(&IDX, key)?;
+        let before = found.as_deref().map(cell_of).transpose()?;
+        self.put_pair(key, value, 0, before.as_ref())
+    }
+
     fn put_pair(
         &mut self,
         key: &[u8],
@@ -349,27 +388,20 @@ impl<'s> Batch<'s> {
         let life = before.and_then(|cell| cell.life);
         let (create, version) = life.map_or((at.main, 1), |life| (life.create, life.version + 1));
         let kv = KvRef { key, create, modified: at.main, version, value, lease };
-        let StoredPair { record, key: stored_key, message } = StoredPair::pair(kv);
-        let size = record.len() as u64;
-        let own_key = hist::repeats_key(key, &record).then_some(key);
-        self.txn.append(&REV, at.to_key(), record);
+        let stored = StoredPair::pair(kv);
+        let size = stored.record.len() as u64;
+        let own_key = hist::repeats_key(key, &stored.record).then_some(key);
 
         let prev = before.map(|cell| cell.newest);
         let entry = hist::HistEntry { key: own_key, delete: false, prev, create, version };
         self.txn.append(&HIST, at.to_key(), entry.encode(at).into());
 
         let new_life = LiveKey { create, version, size, lease };
-        self.set_cell(key, before, at, Some(new_life))?;
+        let is_copied = self.owner == StoreOwner::Database && value.len() <= COPY_BYTES_MAX;
+        self.has_copies |= is_copied;
+        self.set_cell(key, before, at, Some(new_life), is_copied.then_some(value))?;
         self.attach(key, life.map_or(0, |life| life.lease), lease);
-        self.add_event(Event {
-            kind: EventKind::Put,
-            key: stored_key,
-            kv: message,
-            create,
-            version,
-            sub: at.sub,
-            prev: if life.is_some() { prev } else { None },
-        });
+        self.add_change(stored, &entry);
         Ok(())
     }
 
@@ -409,7 +441,7 @@ impl<'s> Batch<'s> {
             let entry = hist::HistEntry { key, delete, prev, create, version };
             self.txn.append(&HIST, at.to_key(), entry.encode(at).into());
         }
-        self.set_cell(kv.key, before.as_ref(), at, life)?;
+        self.set_cell(kv.key, before.as_ref(), at, life, None)?;
         self.attach(kv.key, old.map_or(0, |life| life.lease), life.map_or(0, |life| life.lease));
         Ok(())
     }
@@ -461,19 +493,33 @@ impl<'s> Batch<'s> {
         let before = cell_of(&found)?;
         let Some(life) = before.life else { return Ok(false) };
         let at = self.next_change();
-        let StoredPair { record, key: stored_key, message } = StoredPair::tombstone(key, at.main);
-        self.txn.append(&REV, at.to_key(), record);
-
         let LiveKey { create, version, .. } = life;
         let prev = Some(before.newest);
         let entry = hist::HistEntry { key: Some(key), delete: true, prev, create, version };
         self.txn.append(&HIST, at.to_key(), entry.encode(at).into());
 
-        self.set_cell(key, Some(&before), at, None)?;
+        self.set_cell(key, Some(&before), at, None, None)?;
         self.attach(key, life.lease, 0);
-        let kind = EventKind::Delete;
-        self.add_event(Event { kind, key: stored_key, kv: message, create, version, sub: at.sub, prev });
+        self.add_change(StoredPair::tombstone(key, at.main), &entry);
         Ok(true)
+    }
+
+    /// Writes the record of the next change, and makes its event.
+    fn add_change(&mut self, stored: StoredPair, entry: &hist::HistEntry<'_>) {
+        let at = self.next_change();
+        self.changes_under_way += 1;
+        if self.owner == StoreOwner::Member {
+            self.add_event(Event {
+                kind: if entry.delete { EventKind::Delete } else { EventKind::Put },
+                key: stored.key(),
+                kv: stored.message(),
+                create: entry.create,
+                version: entry.version,
+                sub: at.sub,
+                prev: entry.replaced(),
+            });
+        }
+        self.txn.append(&REV, at.to_key(), stored.record);
     }
 
     fn add_event(&mut self, event: Event) {
@@ -492,8 +538,9 @@ impl<'s> Batch<'s> {
         before: Option<&IndexCell<'_>>,
         at: Revision,
         life: Option<LiveKey>,
+        copy: Option<&[u8]>,
     ) -> Result<(), Error> {
-        let cell = cell::after(before, at, life, self.floor)
+        let cell = cell::after(before, at, life, copy, self.floor)
             .ok_or_else(|| Error::from(damaged("idx", "older revisions of a key")))?;
         let was = before.and_then(|cell| cell.life);
         let delta = i64::from(life.is_some()) - i64::from(was.is_some());

@@ -1,14 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The index cell of a key: its newest revisions, and what a write needs to know about the newest one.
 //!
-//! Owns      the encoding: flags; the newest revision; for a live key also create revision, version, size and lease;
-//!           then up to 63 older revisions as differences, newest first.
+//! Owns      the encoding: flags; in format 3 perhaps a copy of the newest value, after its length; the newest
+//!           revision; for a live key also create revision, version, size and lease; then up to 63 older revisions as
+//!           differences, newest first.
 //! Holds     1. the first byte alone shows whether the key is live, which is the weight of the cell;
 //!           2. a cell that lacks older revisions says so, and its oldest revision leads to them in `hist`;
 //!           3. a write drops revisions that no read may request: everything below `floor` except the newest
-//!              revision.
+//!              revision;
+//!           4. each write replaces the copy or drops it, so no cell keeps a value that was overwritten or deleted.
 //! Never     reads another tree.
 
+use crate::kv::KvRef;
 use crate::revision::Revision;
 use crate::varint;
 
@@ -20,6 +23,11 @@ const _: () = assert!(OLDER_MAX < 0x80, "the count of older revisions is one byt
 
 const LIVE: u8 = 1;
 const MORE: u8 = 2;
+const COPY: u8 = 4;
+
+/// A cell has a copy of a value up to this size. Each byte costs as much again in the index, which every checkpoint
+/// rewrites after random writes.
+pub(crate) const COPY_BYTES_MAX: usize = 32;
 
 /// Facts about the newest revision of a live key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -37,6 +45,8 @@ pub(crate) struct IndexCell<'a> {
     pub(crate) newest: Revision,
     /// `None` if the newest revision is a tombstone.
     pub(crate) life: Option<LiveKey>,
+    /// The value of the newest revision.
+    pub(crate) copy: Option<&'a [u8]>,
     more: bool,
     older: &'a [u8],
 }
@@ -72,14 +82,57 @@ impl OlderRevision {
 
 /// Returns the weight of an index entry: 1 for a live key, otherwise 0.
 pub(crate) fn weight(_: &[u8], cell: &[u8]) -> u64 {
-    u64::from(cell.first().is_some_and(|flags| flags & LIVE != 0))
+    u64::from(is_live(cell))
+}
+
+#[inline(always)]
+pub(crate) fn is_live(cell: &[u8]) -> bool {
+    cell.first().is_some_and(|flags| flags & LIVE != 0)
+}
+
+/// Returns the flags of a cell, its copy, and its other bytes.
+#[inline(always)]
+fn split_copy(cell: &[u8]) -> Option<(u8, Option<&[u8]>, &[u8])> {
+    match cell {
+        [flags, rest @ ..] if flags & !(LIVE | MORE) == 0 => Some((*flags, None, rest)),
+        [flags, len, rest @ ..] if flags & !MORE == LIVE | COPY => {
+            let (copy, rest) = rest.split_at_checked(usize::from(*len))?;
+            Some((*flags, Some(copy), rest))
+        }
+        _ => None,
+    }
+}
+
+fn begin_cell(out: &mut Vec<u8>, flags: u8, copy: Option<&[u8]>) {
+    let Some(copy) = copy else { return out.push(flags) };
+    assert!(flags & LIVE != 0 && copy.len() <= COPY_BYTES_MAX, "only a small value of a live key has a copy");
+    out.extend_from_slice(&[flags | COPY, copy.len() as u8]);
+    out.extend_from_slice(copy);
+}
+
+/// Returns the value that a reader at the end of revision `main` sees, if the cell has a copy of it. It decodes nothing
+/// else.
+#[inline(always)]
+pub(crate) fn visible_copy(cell: &[u8], main: i64) -> Option<&[u8]> {
+    let (_, copy, mut rest) = split_copy(cell)?;
+    let copy = copy?;
+    (varint::take(&mut rest)? <= main as u64).then_some(copy)
+}
+
+/// Returns the same cell with another copy, or with none. Returns `None` if the cell is corrupt.
+pub(crate) fn with_copy(cell: &[u8], copy: Option<&[u8]>) -> Option<Vec<u8>> {
+    let (flags, _, rest) = split_copy(cell)?;
+    let mut out = Vec::new();
+    begin_cell(&mut out, flags & !COPY, copy);
+    out.extend_from_slice(rest);
+    Some(out)
 }
 
 impl<'a> IndexCell<'a> {
     /// Decodes a cell. Returns `None` if the bytes are not a cell. Older revisions are checked when they are read.
     #[inline(always)]
     pub(crate) fn decode(bytes: &'a [u8]) -> Option<IndexCell<'a>> {
-        let (&flags, mut rest) = bytes.split_first()?;
+        let (flags, copy, mut rest) = split_copy(bytes)?;
         let newest = revision(varint::take(&mut rest)?, varint::take(&mut rest)?)?;
         let life = if flags & LIVE != 0 {
             let create = newest.main.checked_sub_unsigned(varint::take(&mut rest)?).filter(|&c| c > 0)?;
@@ -93,12 +146,14 @@ impl<'a> IndexCell<'a> {
         } else {
             None
         };
-        (flags & !(LIVE | MORE) == 0).then_some(IndexCell {
-            newest,
-            life,
-            more: flags & MORE != 0,
-            older: rest,
-        })
+        Some(IndexCell { newest, life, copy, more: flags & MORE != 0, older: rest })
+    }
+
+    /// Returns the newest pair, if the cell has a copy of its value.
+    #[inline]
+    pub(crate) fn copied_pair(&self, key: &'a [u8]) -> Option<KvRef<'a>> {
+        let LiveKey { create, version, lease, .. } = self.life?;
+        Some(KvRef { key, create, modified: self.newest.main, version, value: self.copy?, lease })
     }
 
     fn pasts(&self) -> Option<OlderRevisions<'a>> {
@@ -171,10 +226,12 @@ pub(crate) fn after(
     before: Option<&IndexCell<'_>>,
     newest: Revision,
     life: Option<LiveKey>,
+    copy: Option<&[u8]>,
     floor: i64,
 ) -> Option<Vec<u8>> {
-    let mut out = Vec::with_capacity(24 + before.map_or(0, |cell| cell.older.len() + 8));
-    out.push(if life.is_some() { LIVE } else { 0 });
+    let mut out =
+        Vec::with_capacity(24 + copy.map_or(0, <[u8]>::len) + before.map_or(0, |cell| cell.older.len() + 8));
+    begin_cell(&mut out, if life.is_some() { LIVE } else { 0 }, copy);
     varint::put(&mut out, newest.main as u64);
     varint::put(&mut out, newest.sub as u64);
     if let Some(life) = life {
@@ -239,7 +296,13 @@ mod tests {
             let before = bytes.as_deref().map(|b| IndexCell::decode(b).expect("a cell"));
             let life = if main % 10 == 0 { None } else { life(main / 10 * 10 + 1, main % 10) };
             let floor = floor.min(main - 1);
-            bytes = after(before.as_ref(), Revision::new(main, main % 3), life, floor);
+            bytes = after(
+                before.as_ref(),
+                Revision::new(main, main % 3),
+                life,
+                life.map(|_| &b"value"[..]),
+                floor,
+            );
         }
         bytes.expect("no cell is damaged")
     }
@@ -299,6 +362,16 @@ mod tests {
     }
 
     #[test]
+    fn a_copy_serves_only_readers_of_the_newest_revision_and_can_be_taken_out() {
+        let bytes = history(39, -1);
+        assert_eq!([38, 39].map(|main| visible_copy(&bytes, main)), [None, Some(&b"value"[..])]);
+        assert_eq!(visible_copy(&history(40, -1), 40), None, "a deletion drops it");
+        let plain = with_copy(&bytes, None).expect("a cell");
+        assert_eq!((plain[0], visible_copy(&plain, 39)), (LIVE, None));
+        assert_eq!(with_copy(&plain, Some(b"value")), Some(bytes));
+    }
+
+    #[test]
     fn damaged_cells_are_noticed() {
         let bytes = history(39, -1);
         for cut in 0..bytes.len() {
@@ -306,5 +379,6 @@ mod tests {
             assert_eq!(seen, None, "cut at {cut}");
         }
         assert!(IndexCell::decode(&[0x80, 2, 0, 0]).is_none(), "an unknown flag");
+        assert!(IndexCell::decode(&[COPY, 0, 2, 0, 0]).is_none(), "a copy in a tombstone");
     }
 }

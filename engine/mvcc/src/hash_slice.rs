@@ -13,13 +13,13 @@ use cairn_engine::io::{cached, uncached};
 use cairn_engine::{Result, View};
 
 use crate::hash::{add, hashed};
-use crate::index::{self, ReaderView, TreeSource as _, revision_of};
+use crate::index::{self, ReaderView, TreeSource as _, cell_of, revision_of};
 use crate::kv::{RevisionRecord, pair_of};
 use crate::meta::StoreMeta;
 use crate::outcome::{OpError, end};
 use crate::read::Reader;
 use crate::revision::Revision;
-use crate::trees::{REV, damaged};
+use crate::trees::{IDX, REV, damaged};
 
 /// A record costs its bytes, and at least this many.
 const RECORD_COST_MIN: u64 = 512;
@@ -102,8 +102,8 @@ fn hash_records(
     Ok(slice)
 }
 
-/// Returns whether a read at `horizon` returns this record. The index decides, so an index that has lost a key changes
-/// the hash too.
+/// Returns whether a read at `horizon` returns this record. The index decides, so an index that has lost a key, or
+/// has a wrong copy of its value, changes the hash too.
 fn is_visible(
     snapshot: &ReaderView<'_>,
     record: &RevisionRecord,
@@ -113,7 +113,12 @@ fn is_visible(
     if record.is_tombstone() {
         return Ok(false);
     }
-    let key = pair_of(record)?.key;
-    let found = cached(|| index::find(snapshot, key, Revision::end_of(horizon)))?;
-    Ok(found.is_some_and(|found| found.revision == revision))
+    let pair = pair_of(record)?;
+    cached(|| {
+        let Some(cell) = snapshot.get(&IDX, pair.key)? else { return Ok(false) };
+        let cell = cell_of(&cell)?;
+        let has_wrong_copy = cell.newest == revision && cell.copy.is_some_and(|copy| copy != pair.value);
+        let found = index::resolve(snapshot, pair.key, &cell, Revision::end_of(horizon))?;
+        Ok(!has_wrong_copy && found.is_some_and(|found| found.revision == revision))
+    })
 }

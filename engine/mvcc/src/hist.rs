@@ -60,7 +60,8 @@ impl<'a> HistEntry<'a> {
             varint::put(&mut out, self.version as u64);
         }
         out.extend_from_slice(key);
-        out
+        // `Bytes` needs a second allocation for a vector with spare room, and would keep both.
+        out.as_slice().to_vec()
     }
 
     /// Returns the revision of the pair that this change replaced or deleted. A put that creates a key has none: its

@@ -69,6 +69,7 @@ pub struct RevisionHold {
 
 impl RevisionHold {
     /// Returns the held main revision.
+    #[inline]
     pub fn main(&self) -> i64 {
         self.main
     }

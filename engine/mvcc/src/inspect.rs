@@ -11,9 +11,9 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use cairn_engine::tree::Bounds;
-use cairn_engine::{Corruption, Cursor, Result, TreeDef, Value, View};
+use cairn_engine::{Corruption, Cursor, FEATURES, Result, TreeDef, Value, View};
 
-use crate::cell::LiveKey;
+use crate::cell::{self, COPY_BYTES_MAX, LiveKey};
 use crate::index::small_scan;
 use crate::index::{self, KeyWalk, TreeSource, cell_of, entry_of, record_at, revision_of};
 use crate::kept::{self, ChangeSize, PurgeFilter};
@@ -23,7 +23,10 @@ use crate::ops::KeyRange;
 use crate::outcome::check_revision;
 use crate::outcome::{OpError, StoredChange};
 use crate::revision::Revision;
-use crate::trees::{ATTACH, HIST, IDX, REV, REVISION_BYTES, SmallTree, damaged};
+use crate::trees::{ATTACH, HIST, IDX, INDEX_COPIES, REV, REVISION_BYTES, SmallTree, damaged};
+
+/// More than a record with a small value has besides its key.
+const SMALL_RECORD_BYTES_MAX: usize = COPY_BYTES_MAX + 64;
 
 /// This view has no writer.
 impl TreeSource for View {
@@ -245,6 +248,24 @@ impl InspectedStore {
         Ok(())
     }
 
+    /// Returns a cell of the index for a copy of the store: with a copy of its value if that `is_wanted` and small, as in
+    /// format 3, and otherwise without.
+    ///
+    /// # Errors
+    /// Errors of the trees, and corruption in their content.
+    pub fn convert_cell(&self, key: &[u8], bytes: &[u8], is_wanted: bool) -> Result<Vec<u8>> {
+        let cell = cell_of(bytes)?;
+        let mut record = None;
+        let mut copy = cell.copy.filter(|_| is_wanted);
+        let may_be_small =
+            cell.life.is_some_and(|life| life.size as usize <= key.len() + SMALL_RECORD_BYTES_MAX);
+        if is_wanted && copy.is_none() && may_be_small {
+            let value = pair_of(record.insert(record_at(&self.view, cell.newest)?))?.value;
+            copy = (value.len() <= COPY_BYTES_MAX).then_some(value);
+        }
+        Ok(cell::with_copy(bytes, copy).expect("the cell was decoded"))
+    }
+
     /// Checks the trees against each other: records against history, index against records, leases against the index,
     /// and live bytes against their sum. Calls `found` for every contradiction, and `tick` for every entry.
     ///
@@ -256,8 +277,9 @@ impl InspectedStore {
         found: &mut dyn FnMut(Corruption),
     ) -> Result<ContentCheck> {
         let mut check = ContentChecker { stored: self, tick, found, done: ContentCheck::default() };
-        check.records()?;
+        // The lookups of the index come first, so that the walk over the records finds their leaves in the cache.
         check.index()?;
+        check.records()?;
         check.attachments()?;
         Ok(check.done)
     }
@@ -357,6 +379,7 @@ impl ContentChecker<'_> {
         let InspectedStore { view, meta } = self.stored;
         let mut live_bytes = 0;
         let mut attached = 0;
+        let may_have_copies = view.get(&FEATURES, INDEX_COPIES)?.is_some();
         let mut cells = view.cursor(&IDX);
         while let Some((key, value)) = cells.next()? {
             (self.tick)()?;
@@ -384,6 +407,10 @@ impl ContentChecker<'_> {
                 let found =
                     in_record.map_or("no such record".to_owned(), |in_record| format!("{in_record:?}"));
                 (self.found)(damaged("idx", what).mismatch(found, format_args!("{life:?}")));
+            }
+            let value = record.as_ref().and_then(RevisionRecord::kv).map(|kv| kv.value);
+            if cell.copy.is_some() && (cell.copy != value || !may_have_copies) {
+                (self.found)(damaged("idx", format!("copy of the value of key {}", key.escape_ascii())));
             }
         }
         if live_bytes != meta.live_bytes {

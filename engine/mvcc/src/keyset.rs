@@ -103,6 +103,29 @@ impl KeySet {
         self.around(key).is_some()
     }
 
+    pub(crate) fn interval_count(&self) -> usize {
+        self.end_by_start.len()
+    }
+
+    /// Returns the end of the interval that contains `key`. Within the result, `None` is an open end.
+    pub(crate) fn end_around(&self, key: &[u8]) -> Option<Option<Bytes>> {
+        match self.around(key)? {
+            (_, IntervalEnd::Before(end)) => Some(Some(end.clone())),
+            (_, IntervalEnd::Open) => Some(None),
+        }
+    }
+
+    /// Returns the start of the interval that contains the last keys before `end`. `None` is an open end.
+    pub(crate) fn start_before(&self, end: Option<&[u8]>) -> Option<Bytes> {
+        let below = (Bound::Unbounded, end.map_or(Bound::Unbounded, Bound::Excluded));
+        let (start, found) = self.end_by_start.range::<[u8], _>(below).next_back()?;
+        let reaches_end = match found {
+            IntervalEnd::Before(found) => end.is_some_and(|end| end <= &found[..]),
+            IntervalEnd::Open => true,
+        };
+        reaches_end.then(|| start.clone())
+    }
+
     /// Returns the interval that contains a key.
     fn around(&self, key: &[u8]) -> Option<(&Bytes, &IntervalEnd)> {
         let upto = (Bound::Unbounded, Bound::Included(key));

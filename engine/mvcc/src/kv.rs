@@ -70,6 +70,7 @@ impl<'a> KvRef<'a> {
     }
 
     /// Decodes `message`. Returns `None` if this file did not write it.
+    #[inline]
     pub fn decode(message: &'a [u8]) -> Option<KvRef<'a>> {
         let mut rest = message;
         let key = take_bytes(&mut rest, KEY)?;
@@ -105,6 +106,7 @@ impl<'a> KvRef<'a> {
     }
 }
 
+#[inline(always)]
 pub(crate) fn take_number(rest: &mut &[u8], tag: u8) -> Option<i64> {
     match rest.split_first() {
         Some((&found, after)) if found == tag => {
@@ -115,6 +117,7 @@ pub(crate) fn take_number(rest: &mut &[u8], tag: u8) -> Option<i64> {
     }
 }
 
+#[inline(always)]
 pub(crate) fn take_bytes<'a>(rest: &mut &'a [u8], tag: u8) -> Option<&'a [u8]> {
     match rest.split_first() {
         Some((&found, after)) if found == tag => {
@@ -134,36 +137,39 @@ pub fn is_mostly_key(record: &[u8]) -> bool {
     take_bytes(&mut message, KEY).is_some_and(|key| 2 * key.len() >= record.len())
 }
 
-/// A value for the tree `rev`, with slices of it that share its memory.
+/// A value for the tree `rev`.
 pub(crate) struct StoredPair {
     pub(crate) record: Bytes,
-    pub(crate) key: Bytes,
-    pub(crate) message: Bytes,
+    key_len: usize,
 }
 
 impl StoredPair {
-    fn new(record: Vec<u8>, key_len: usize, key_offset: usize) -> StoredPair {
-        let record = Bytes::from(record);
-        let message = record.slice(1..);
-        let key = message.slice(key_offset..key_offset + key_len);
-        StoredPair { record, key, message }
+    fn new(kind: u8, kv: KvRef<'_>) -> StoredPair {
+        // `Bytes` needs a second allocation for a vector with spare room.
+        let mut record = Vec::with_capacity(1 + kv.encoded_len());
+        record.push(kind);
+        kv.encode_into(&mut record);
+        StoredPair { record: record.into(), key_len: kv.key.len() }
     }
 
     /// Makes the record of a pair.
     pub(crate) fn pair(kv: KvRef<'_>) -> StoredPair {
-        let mut record = Vec::with_capacity(1 + kv.encoded_len());
-        record.push(PAIR);
-        kv.encode_into(&mut record);
-        StoredPair::new(record, kv.key.len(), key_offset(kv.key))
+        StoredPair::new(PAIR, kv)
     }
 
     /// Makes the record of a tombstone.
     pub(crate) fn tombstone(key: &[u8], modified: i64) -> StoredPair {
-        let mut record = Vec::with_capacity(key.len() + 24);
-        record.push(TOMBSTONE);
-        let kv = KvRef { key, create: 0, modified, version: 0, value: &[], lease: 0 };
-        kv.encode_into(&mut record);
-        StoredPair::new(record, key.len(), key_offset(key))
+        StoredPair::new(TOMBSTONE, KvRef { key, create: 0, modified, version: 0, value: &[], lease: 0 })
+    }
+
+    /// It shares the memory of the record, as [`StoredPair::key`] does.
+    pub(crate) fn message(&self) -> Bytes {
+        self.record.slice(1..)
+    }
+
+    pub(crate) fn key(&self) -> Bytes {
+        let start = 2 + varint::len(self.key_len as u64);
+        self.record.slice(start..start + self.key_len)
     }
 }
 
@@ -183,6 +189,7 @@ impl RevisionRecord {
     }
 
     /// Returns the fields in the bytes of a record, and whether it is a tombstone.
+    #[inline]
     pub(crate) fn decode(record: &[u8]) -> Option<(KvRef<'_>, bool)> {
         Some((KvRef::decode(RevisionRecord::message_in(record)?)?, record[0] == TOMBSTONE))
     }
@@ -238,11 +245,11 @@ mod tests {
     #[test]
     fn a_pair_is_the_bytes_that_etcd_stores() {
         let kv = KvRef { key: b"t1", create: 2, modified: 2, version: 1, value: b"a", lease: 7 };
-        assert_eq!(hex(&StoredPair::pair(kv).message), "0a0274311002180220012a01613007");
+        assert_eq!(hex(&StoredPair::pair(kv).message()), "0a0274311002180220012a01613007");
         let kv = KvRef { value: b"", lease: -1, ..kv };
-        assert_eq!(hex(&StoredPair::pair(kv).message), "0a02743110021802200130ffffffffffffffffff01");
+        assert_eq!(hex(&StoredPair::pair(kv).message()), "0a02743110021802200130ffffffffffffffffff01");
         let tombstone = StoredPair::tombstone(b"t1", 300);
-        assert_eq!((hex(&tombstone.message), &tombstone.key[..]), ("0a02743118ac02".into(), &b"t1"[..]));
+        assert_eq!((hex(&tombstone.message()), &tombstone.key()[..]), ("0a02743118ac02".into(), &b"t1"[..]));
         let record = RevisionRecord::new(tombstone.record.into()).expect("a record");
         assert_eq!(record.hashed().map(hex), Some("0a027431".into()));
     }
@@ -253,10 +260,10 @@ mod tests {
         for (value, lease) in [(&b""[..], 0), (b"v", i64::MIN), (&[7; 200], 1)] {
             let kv = KvRef { key: &key, create: 5, modified: i64::MAX, version: 128, value, lease };
             let stored = StoredPair::pair(kv);
-            assert_eq!(KvRef::decode(&stored.message), Some(kv));
-            assert_eq!(&stored.key[..], &key[..]);
+            assert_eq!(KvRef::decode(&stored.message()), Some(kv));
+            assert_eq!(&stored.key()[..], &key[..]);
             for kv in [kv, kv.without_value(false), kv.without_value(true)] {
-                assert_eq!(kv.encoded_len(), StoredPair::pair(kv).message.len());
+                assert_eq!(kv.encoded_len(), StoredPair::pair(kv).message().len());
             }
             assert_eq!(kv.without_value(true), KvRef { value: b"", ..kv });
             assert_eq!(kv.without_value(false), KvRef { value: b"", lease: 0, ..kv });

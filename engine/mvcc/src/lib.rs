@@ -78,6 +78,8 @@ mod usage;
 mod varint;
 mod write_memory;
 
+// The calls and errors of a `Database` name these, and a program should need no second crate for them.
+pub use cairn_engine::{Error, Options, PageSourceKind};
 pub use database::{
     Condition, Database, DatabaseError, Entries, Entry, KeyChange, KeyHistory, Keys, Snapshot, Transaction,
     Watcher,
@@ -120,6 +122,6 @@ pub use {
     store::Store,
     stream::{RangeChunk, RangeStream, RangeTotals},
     sweep::{PurgeWorker, SweepProgress},
-    trees::{SCHEMA, SmallTree},
+    trees::{IDX, INDEX_COPIES, SCHEMA, SmallTree},
     write_memory::change_bytes,
 };

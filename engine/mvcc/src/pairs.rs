@@ -152,7 +152,11 @@ impl<'a> PairCollector<'a> {
     #[inline(never)]
     fn read(&mut self) -> Result<()> {
         let revisions = &self.revisions[..std::mem::take(&mut self.unread)];
-        self.snapshot.messages(revisions, |message| self.pairs.push_message(message))
+        let push = |message: &[u8]| {
+            self.pairs.push_message(message);
+            Ok(true)
+        };
+        self.snapshot.messages(revisions, push).map(drop)
     }
 
     pub(crate) fn finish(mut self) -> Result<Pairs> {

@@ -81,7 +81,7 @@ impl Reader {
     }
 
     pub(crate) fn snapshot(&self) -> ReaderView<'_> {
-        ReaderView::of_request(&self.shared.db, &self.shared.counters, self.scheduler.as_deref())
+        ReaderView::of_request(&self.shared, self.scheduler.as_deref())
     }
 
     fn meta(&self) -> Result<StoreMeta, OpError> {

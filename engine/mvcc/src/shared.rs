@@ -10,12 +10,14 @@ use cairn_engine::Db;
 use crate::counts::SharedCounts;
 use crate::hash_cache::HashCache;
 use crate::holds::RevisionHolds;
+use crate::index::DeadRanges;
 use crate::sweep::SharedSweep;
 
 #[derive(Clone)]
 pub(crate) struct SharedStore {
     pub(crate) db: Db,
     pub(crate) holds: Arc<RevisionHolds>,
+    pub(crate) dead_ranges: Arc<DeadRanges>,
     pub(crate) hashes: Arc<HashCache>,
     pub(crate) counters: Arc<SharedCounts>,
     pub(crate) sweep: Arc<SharedSweep>,

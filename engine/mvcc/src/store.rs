@@ -11,6 +11,7 @@ use cairn_engine::{Db, Result};
 
 use crate::batch::Batch;
 use crate::holds::RevisionHolds;
+use crate::index::DeadRanges;
 use crate::kv::is_mostly_key;
 use crate::meta::StoreMeta;
 use crate::purge::{PurgeBudget, PurgeProgress, Purger};
@@ -23,6 +24,15 @@ use crate::shared::SharedStore;
 pub struct Store {
     shared: SharedStore,
     purger: Purger,
+    owner: StoreOwner,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StoreOwner {
+    /// Its stores stay in format 2, so that the previous release can read them and their snapshots.
+    Member,
+    /// It needs no events and no hashes, and the index gets copies of its small values.
+    Database,
 }
 
 impl Store {
@@ -45,16 +55,18 @@ impl Store {
             shared: SharedStore {
                 db,
                 holds,
+                dead_ranges: Arc::new(DeadRanges::new(meta.revision)),
                 hashes: Arc::default(),
                 counters: Arc::default(),
                 sweep: Arc::default(),
             },
             purger,
+            owner: StoreOwner::Member,
         })
     }
 
-    /// Spares each compaction the hash by which members compare their stores.
-    pub(crate) fn without_compaction_hashes(mut self) -> Store {
+    pub(crate) fn for_database(mut self) -> Store {
+        self.owner = StoreOwner::Database;
         self.purger.leaves_hashes = false;
         self
     }
@@ -89,7 +101,7 @@ impl Store {
     /// # Errors
     /// [`Error::Poisoned`](cairn_engine::Error::Poisoned) after any failed write or sync.
     pub fn batch(&mut self) -> Result<Batch<'_>> {
-        Batch::begin(&self.shared, &mut self.purger)
+        Batch::begin(&self.shared, &mut self.purger, self.owner)
     }
 
     /// Returns the newest compact revision whose purge is done, or -1 if none is known.

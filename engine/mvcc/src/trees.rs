@@ -6,7 +6,7 @@
 
 use std::path::Path;
 
-use cairn_engine::{Corruption, DICTIONARIES, Schema, TreeDef, TreeKind};
+use cairn_engine::{Corruption, DICTIONARIES, FEATURES, Schema, TreeDef, TreeKind};
 
 use crate::cell;
 
@@ -21,7 +21,7 @@ pub(crate) const REV: TreeDef =
 pub(crate) const HIST: TreeDef =
     TreeDef { id: 2, name: "hist", kind: TreeKind::Append, leaf_pages: 8, weight: one };
 /// Key → its newest revisions. A live key weighs one.
-pub(crate) const IDX: TreeDef =
+pub const IDX: TreeDef =
     TreeDef { id: 3, name: "idx", kind: TreeKind::Ordered, leaf_pages: 2, weight: cell::weight };
 /// Lease and key → nothing.
 pub(crate) const ATTACH: TreeDef =
@@ -35,7 +35,11 @@ const META: TreeDef = TreeDef { id: 9, name: "meta", kind: TreeKind::Ordered, le
 
 /// The schema for the [`Db`](cairn_engine::Db) of a store. The engine may compress the records of `rev`: each
 /// weighs one, and begins with the byte 0 or 1.
-pub const SCHEMA: Schema = &[REV, HIST, IDX, ATTACH, LEASE, ALARM, MEMBER, AUTH, META, DICTIONARIES];
+pub const SCHEMA: Schema =
+    &[REV, HIST, IDX, ATTACH, LEASE, ALARM, MEMBER, AUTH, META, DICTIONARIES, FEATURES];
+
+/// This key in [`FEATURES`] says that cells of the index may have copies of values.
+pub const INDEX_COPIES: &[u8] = b"index-copies";
 
 /// Small ordered trees for the caller's own data. They are written in the same transactions as the keys.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]

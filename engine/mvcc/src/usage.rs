@@ -140,6 +140,7 @@ fn history_step(
         KvRef::decode(message)
             .into_iter()
             .for_each(|pair| see(pair.key, (pair.key.len() + pair.value.len()) as u64));
+        Ok(true)
     })?;
     Ok(next)
 }

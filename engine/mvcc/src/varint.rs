@@ -26,12 +26,16 @@ pub(crate) fn take(input: &mut &[u8]) -> Option<u64> {
     let (n, rest) = match *input {
         [low @ ..0x80, rest @ ..] => (u64::from(*low), rest),
         [low, high @ ..0x80, rest @ ..] => (u64::from(low & 0x7f) | u64::from(*high) << 7, rest),
+        [low, middle, high @ ..0x80, rest @ ..] => {
+            (u64::from(low & 0x7f) | u64::from(middle & 0x7f) << 7 | u64::from(*high) << 14, rest)
+        }
         _ => split_long(input)?,
     };
     *input = rest;
     Some(n)
 }
 
+#[inline]
 fn split_long(input: &[u8]) -> Option<(u64, &[u8])> {
     let mut n = 0_u64;
     for (i, &byte) in input.iter().enumerate().take(10) {

@@ -285,8 +285,9 @@ pub(crate) struct DefragArgs {
     /// The data directory to create; it may exist if it has no member
     pub to: PathBuf,
 
-    /// File format: 1 is uncompressed, for older builds; 2 compresses values [default: same as DIR]
-    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..=2))]
+    /// File format: 1 is uncompressed; 2 compresses values; 3, for a `Database`, also has small values in the index
+    /// [default: same as DIR]
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..=3))]
     pub format: Option<u32>,
 }
 

@@ -7,10 +7,13 @@
 //! Never     refuses a small command without a put, unless another process or database has taken the reserve.
 
 use cairn_engine::embedded::{StoreFiles, UpkeepThread};
-use cairn_engine::{Error, Result};
+use cairn_engine::{Error, Result, View};
 
-use super::command::{Command, Request};
-use crate::ops::Op;
+use super::command::{Command, Request, Write};
+use crate::cell::COPY_BYTES_MAX;
+use crate::index::{entry_of, revision_of};
+use crate::revision::Revision;
+use crate::trees::HIST;
 
 const UNMEASURED_PUT_BYTES_MAX: u64 = 256 << 10;
 /// On a full disk, the WAL is trimmed each time that deletions have added this much to it.
@@ -21,6 +24,8 @@ const SMALL_DELETION_BYTES_MAX: u64 = 8 << 10;
 const WRITE_OVERHEAD_BYTES: usize = 64;
 /// What `idx` has for a key, besides the key.
 const INDEX_ENTRY_BYTES: usize = 32;
+/// A compaction of all history keeps at most this many tombstones.
+const KEPT_TOMBSTONES_MAX: usize = 10_000;
 /// A group begins on a new block of the WAL.
 const GROUP_OVERHEAD_BYTES: u64 = 4096;
 
@@ -101,16 +106,32 @@ impl DiskGuard {
         Ok(verdicts)
     }
 
-    /// A compaction keeps the tombstones of its own revision. They can be what fills the disk, and then no put can make a
-    /// later revision. So a compaction of all history on a full disk makes an empty one.
+    /// A compaction keeps the tombstones of its own revision, for watchers. They can be most of the store, or what fills
+    /// the disk, so that no put can make a later revision. A compaction of all history then makes an empty one.
     pub(super) fn widen_compaction(&self, next: &mut Command, files: &StoreFiles) {
-        if let Request::Compact(revision) = next.request
-            && revision == files.db.view().stamp() as i64
-            && (self.was_last_put_refused || files.writable_bytes() < UNMEASURED_PUT_BYTES_MAX)
-        {
+        let Request::Compact(revision) = next.request else { return };
+        let view = files.db.view();
+        if revision != view.stamp() as i64 {
+            return;
+        }
+        let is_disk_full = self.was_last_put_refused || files.writable_bytes() < UNMEASURED_PUT_BYTES_MAX;
+        // If `hist` cannot be read, the purge reports that.
+        if is_disk_full || has_many_tombstones(&view, revision).unwrap_or(false) {
             *next = Command::skip_revision();
         }
     }
+}
+
+fn has_many_tombstones(view: &View, newest: i64) -> Result<bool> {
+    let mut changes = view.cursor(&HIST);
+    changes.seek(&Revision::new(newest, 0).to_key());
+    let mut tombstones = 0;
+    while tombstones <= KEPT_TOMBSTONES_MAX
+        && let Some((key, entry)) = changes.next()?
+    {
+        tombstones += usize::from(entry_of(revision_of("hist", key)?, entry)?.delete);
+    }
+    Ok(tombstones > KEPT_TOMBSTONES_MAX)
 }
 
 /// Returns `false` for a step that has failed only for lack of disk space. Such a step changes nothing.
@@ -140,12 +161,18 @@ fn take_room<'c>(
 }
 
 fn disk_bytes(command: &Command) -> u64 {
-    let writes = if let Request::Txn(txn) = &command.request { &txn.success[..] } else { &[] };
-    let for_key = |write: &Op| match write {
-        // `hist` may repeat the key.
-        Op::Put(put) => StoreFiles::cost_of_ordered(put.key.len(), INDEX_ENTRY_BYTES) + put.key.len() as u64,
-        _ => 0,
+    let Request::Txn(txn) = &command.request else {
+        return StoreFiles::cost_of_appended(command.entry.len());
     };
-    let for_records = StoreFiles::cost_of_appended(command.entry.len() + writes.len() * WRITE_OVERHEAD_BYTES);
-    for_records + writes.iter().map(for_key).sum::<u64>()
+    let for_key = |write| match write {
+        Write::Put { key, value } => {
+            let copy_bytes = if value.len() <= COPY_BYTES_MAX { value.len() } else { 0 };
+            // `hist` may repeat the key.
+            StoreFiles::cost_of_ordered(key.len(), INDEX_ENTRY_BYTES + copy_bytes) + key.len() as u64
+        }
+        Write::Delete { .. } => 0,
+    };
+    let for_records =
+        StoreFiles::cost_of_appended(command.entry.len() + txn.write_count * WRITE_OVERHEAD_BYTES);
+    for_records + txn.writes().map(for_key).sum::<u64>()
 }

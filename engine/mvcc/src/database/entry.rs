@@ -34,9 +34,13 @@ pub struct Entry {
 }
 
 impl Entry {
+    #[inline]
     pub(super) fn from_kv(kv: KvRef<'_>) -> Entry {
+        let mut bytes = Vec::with_capacity(kv.key.len() + kv.value.len());
+        bytes.extend_from_slice(kv.key);
+        bytes.extend_from_slice(kv.value);
         Entry {
-            key_and_value: [kv.key, kv.value].concat().into(),
+            key_and_value: bytes.into(),
             key_bytes: kv.key.len(),
             create_revision: kv.create,
             mod_revision: kv.modified,

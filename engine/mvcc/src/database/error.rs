@@ -2,6 +2,7 @@
 //! The errors of a `Database`.
 
 use std::io::ErrorKind;
+use std::path::PathBuf;
 
 use cairn_engine::{Error, without_advice};
 
@@ -41,6 +42,12 @@ pub enum DatabaseError {
     /// compactions unless something else has filled the disk. Writes work again as soon as there is space.
     #[error("the disk is nearly full: free some space, or delete keys and compact")]
     DiskFull,
+    /// The directory has no database, and the call does not create one.
+    #[error("{} has no database: check the path", .0.display())]
+    NotFound(PathBuf),
+    /// The database was opened only for reading.
+    #[error("the database is open only for reading")]
+    ReadOnly,
     /// The disk failed or has no space for a new file, the files are corrupt, or the directory is in use. Or the process
     /// has no free file descriptor: after [`Error::TooManyOpenFiles`], nothing was written and later writes can succeed.
     #[error("{}", describe(.0))]
@@ -59,6 +66,11 @@ fn describe(error: &Error) -> String {
                 file.display()
             )
         }
+        Error::Locked { file } => format!(
+            "{} is locked: another process has the database open, or this one still has a `Database`, snapshot, \
+             iterator or watcher of it",
+            file.display()
+        ),
         Error::SnapshotEnded { .. } => {
             "the backup was stopped because the database's disk is nearly full: free some space, and repeat it".to_owned()
         }

@@ -7,6 +7,7 @@
 use std::ops::{Bound, Range, RangeBounds, RangeFrom, RangeFull, RangeInclusive, RangeTo, RangeToInclusive};
 
 use bytes::Bytes;
+use cairn_engine::tree::Bounds;
 
 use crate::keyset::after;
 use crate::ops::{KeyRange, RangeEnd};
@@ -55,6 +56,11 @@ impl Keys {
             Bound::Excluded(key) => Some(Bytes::copy_from_slice(key)),
         };
         Keys { start, end }
+    }
+
+    #[inline]
+    pub(super) fn bounds(&self) -> Bounds<'_> {
+        (Bound::Included(&self.start), self.end.as_deref().map_or(Bound::Unbounded, Bound::Excluded))
     }
 
     /// Returns `None` if no key can lie in the range.

@@ -14,6 +14,7 @@ mod entry;
 mod error;
 mod key_history;
 mod keys;
+mod rows;
 mod snapshot;
 mod transaction;
 mod watcher;
@@ -27,6 +28,7 @@ use cairn_engine::Options;
 use cairn_engine::embedded::{EmbeddedKind, StoreFiles};
 
 use crate::read::Reader;
+use crate::store::Store;
 use crate::trees::SCHEMA;
 use command::Command;
 use commit_queue::CommitQueue;
@@ -38,7 +40,7 @@ pub use key_history::KeyHistory;
 pub use keys::Keys;
 pub use snapshot::Snapshot;
 pub use transaction::{Condition, Transaction};
-use watcher::RevisionSignal;
+use watcher::Subscriptions;
 pub use watcher::Watcher;
 use writer::{Applied, Writer};
 
@@ -68,10 +70,11 @@ const FILE_UNIT_BYTES: u64 = 128 << 10;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct Database {
-    reader: Reader,
-    writer: Writer,
+    reader: Arc<Reader>,
+    /// `None` if the database is read-only.
+    writer: Option<Writer>,
     queue: CommitQueue<Command, Applied>,
-    signal: Arc<RevisionSignal>,
+    subscriptions: Arc<Subscriptions>,
     is_closed: bool,
 }
 
@@ -82,6 +85,40 @@ impl Database {
     /// [`DatabaseError::Storage`] if the directory is in use, is corrupt, or contains another kind of store.
     pub fn open(dir: impl AsRef<Path>) -> Result<Database> {
         Database::open_with(dir, Database::default_options())
+    }
+
+    /// Opens the database in `dir`, and creates none.
+    ///
+    /// # Errors
+    /// [`DatabaseError::NotFound`], and those of [`open`](Database::open).
+    pub fn open_existing(dir: impl AsRef<Path>) -> Result<Database> {
+        let options = Database::default_options();
+        require_database(dir.as_ref(), &options)?;
+        Database::open_with(dir, options)
+    }
+
+    /// Opens the database in `dir` without changing any file, so it also works on a read-only disk. Several processes can
+    /// do this at once, but none can open the database for writing meanwhile.
+    ///
+    /// Its writes, compactions and backups fail with [`DatabaseError::ReadOnly`], and its watchers end with the history.
+    ///
+    /// # Errors
+    /// As [`open_existing`](Database::open_existing).
+    pub fn open_read_only(dir: impl AsRef<Path>) -> Result<Database> {
+        let dir = dir.as_ref();
+        let options = Database::default_options();
+        require_database(dir, &options)?;
+        let (db, entries) = StoreFiles::read(dir, EmbeddedKind::Database, SCHEMA, options)?;
+        let mut store = Store::open(db)?.for_database();
+        writer::replay(&mut store, &entries, dir)?;
+        // A database that was never written has had no commit, which gives a view its revision.
+        if store.reader().shared.db.view().stamp() == 0 {
+            store.batch()?.commit(0, 0)?;
+        }
+        let subscriptions = Arc::<Subscriptions>::default();
+        subscriptions.close();
+        let reader = Arc::new(store.reader());
+        Ok(Database { reader, writer: None, queue: CommitQueue::new(dir), subscriptions, is_closed: false })
     }
 
     /// Returns the options of [`open`](Database::open), for you to change.
@@ -102,9 +139,15 @@ impl Database {
     pub fn open_with(dir: impl AsRef<Path>, options: Options) -> Result<Database> {
         let files = StoreFiles::open(dir.as_ref(), EmbeddedKind::Database, SCHEMA, options)?;
         let queue = CommitQueue::new(&files.wal_dir);
-        let (writer, reader) = Writer::start(files)?;
-        let signal = Arc::new(RevisionSignal::new(reader.revision()?));
-        Ok(Database { reader, writer, queue, signal, is_closed: false })
+        let subscriptions = Arc::default();
+        let (writer, reader) = Writer::start(files, Arc::clone(&subscriptions))?;
+        Ok(Database {
+            reader: Arc::new(reader),
+            writer: Some(writer),
+            queue,
+            subscriptions,
+            is_closed: false,
+        })
     }
 
     /// Returns the current value of a key.
@@ -114,12 +157,12 @@ impl Database {
 
     /// Passes the current value of a key to `read`, without a copy.
     pub fn get_with<T>(&self, key: impl AsRef<[u8]>, read: impl FnOnce(&[u8]) -> T) -> Result<Option<T>> {
-        snapshot::read_newest(&self.reader, key.as_ref(), |kv| read(kv.value))
+        snapshot::read_pair(&self.reader, None, key.as_ref(), |kv| read(kv.value))
     }
 
     /// Returns the current value of a key, with its revisions and its version.
     pub fn get_entry(&self, key: impl AsRef<[u8]>) -> Result<Option<Entry>> {
-        snapshot::read_newest(&self.reader, key.as_ref(), Entry::from_kv)
+        snapshot::read_pair(&self.reader, None, key.as_ref(), Entry::from_kv)
     }
 
     /// Returns whether a key exists. It reads no value.
@@ -134,7 +177,7 @@ impl Database {
 
     /// Iterates over a range such as `"a".."n"` or `..`, in byte order. Later writes do not affect the iterator.
     pub fn range(&self, keys: impl Into<Keys>) -> Entries {
-        self.snapshot().into_range(keys.into())
+        Entries::new(self.snapshot(), keys.into())
     }
 
     /// Iterates over the keys that begin with `prefix`, as [`range`](Database::range) does.
@@ -200,10 +243,8 @@ impl Database {
 
     /// Returns the changes of a range from now on.
     pub fn watch(&self, keys: impl Into<Keys>) -> Watcher {
-        let now = self.snapshot();
-        let next =
-            self.reader.hold_changes(now.revision() + 1).expect("the snapshot holds an earlier revision");
-        Watcher::new(&self.reader, &self.signal, keys.into(), next)
+        let watcher = Watcher::new(&self.reader, &self.subscriptions, keys.into(), None);
+        watcher.expect("no compaction passes the current revision")
     }
 
     /// Returns the changes of a range in `revision` and after it. The revision may be in the past or in the future.
@@ -211,13 +252,7 @@ impl Database {
     /// # Errors
     /// [`DatabaseError::Compacted`] if it is below the [oldest revision](Database::oldest_revision).
     pub fn watch_from(&self, keys: impl Into<Keys>, revision: i64) -> Result<Watcher> {
-        let first = revision.max(1);
-        match self.reader.hold_changes(first) {
-            Some(next) if first >= self.oldest_revision() => {
-                Ok(Watcher::new(&self.reader, &self.signal, keys.into(), next))
-            }
-            _ => Err(DatabaseError::Compacted),
-        }
+        Watcher::new(&self.reader, &self.subscriptions, keys.into(), Some(revision.max(1)))
     }
 
     /// Discards the history before `revision`. The current value of each key always stays.
@@ -225,8 +260,8 @@ impl Database {
     /// A database that overwrites or deletes keys grows until you call this. The space is reclaimed in the background,
     /// once no snapshot, iterator or watcher needs it. A revision that is already compacted is ignored.
     ///
-    /// On a nearly full disk, compacting the current revision adds an empty one, so that the last tombstones go too.
-    /// Only that new revision stays readable.
+    /// If the current revision has deleted more than 10,000 keys, or the disk is nearly full, compacting it adds an empty
+    /// one, so that its tombstones go too. Only that new revision stays readable.
     ///
     /// # Errors
     /// [`DatabaseError::FutureRevision`].
@@ -237,7 +272,7 @@ impl Database {
     /// Writes a backup to a new file, while reads and writes continue. Returns its revision, which includes every
     /// write that returned before this call.
     pub fn backup(&self, file: impl AsRef<Path>) -> Result<i64> {
-        Ok(self.writer.backup(file.as_ref())?)
+        Ok(self.writer()?.backup(file.as_ref())?)
     }
 
     /// Creates a database in `dir` from a [backup](Database::backup), and opens it.
@@ -264,20 +299,30 @@ impl Database {
         if std::mem::replace(&mut self.is_closed, true) {
             return Ok(());
         }
-        self.signal.close();
+        self.subscriptions.close();
         if let Some(failure) = self.queue.failure() {
             return Err(failure.into());
         }
-        Ok(self.writer.close()?)
+        Ok(self.writer.as_mut().map_or(Ok(()), Writer::close)?)
+    }
+
+    fn writer(&self) -> Result<&Writer> {
+        self.writer.as_ref().ok_or(DatabaseError::ReadOnly)
     }
 
     fn submit(&self, command: Command) -> Result<Applied> {
-        self.queue.submit(command, |group| {
-            let results = self.writer.commit(group)?;
-            self.signal.announce(self.revision());
-            Ok(results)
-        })
+        let writer = self.writer()?;
+        let result = self.queue.submit(command, |group| writer.commit(group));
+        self.subscriptions.wake();
+        result
     }
+}
+
+fn require_database(dir: &Path, options: &Options) -> Result<()> {
+    if StoreFiles::exist(dir, EmbeddedKind::Database, &*options.vfs)? {
+        return Ok(());
+    }
+    Err(DatabaseError::NotFound(dir.to_owned()))
 }
 
 /// Finishes the background work, so that the next open has nothing to replay. Durability does not depend on it.

@@ -7,16 +7,18 @@
 
 use std::fmt;
 use std::ops::Bound;
+use std::sync::Arc;
 
-use cairn_engine::{Db, View};
+use cairn_engine::{Error, View};
 
 use super::entries::Entries;
 use super::entry::Entry;
 use super::error::{DatabaseError, Result};
 use super::keys::Keys;
+use super::rows::RowWalk;
 use crate::holds::RevisionHold;
-use crate::index::{ReaderView, cell_of, count, each_key, find, record_at, record_of};
-use crate::kv::{KvRef, pair_of};
+use crate::index::{ReaderView, cell_of, count, each_key, find, missing_record, resolve};
+use crate::kv::{KvRef, RevisionRecord};
 use crate::read::Reader;
 use crate::revision::Revision;
 use crate::trees::{IDX, REV};
@@ -37,27 +39,26 @@ use crate::trees::{IDX, REV};
 /// ```
 #[derive(Clone)]
 pub struct Snapshot {
-    db: Db,
+    reader: Arc<Reader>,
     hold: RevisionHold,
 }
 
 impl Snapshot {
-    pub(super) fn newest(reader: &Reader) -> Snapshot {
-        let db = reader.shared.db.clone();
+    pub(super) fn newest(reader: &Arc<Reader>) -> Snapshot {
         loop {
             // This fails only if a compaction has passed the view, so a newer one exists.
-            if let Some(hold) = reader.shared.holds.take(revision_of_view(&db.view())) {
-                return Snapshot { db, hold };
+            if let Some(hold) = reader.shared.holds.take(revision_of_view(&reader.shared.db.view())) {
+                return Snapshot { reader: Arc::clone(reader), hold };
             }
         }
     }
 
-    pub(super) fn at(reader: &Reader, revision: i64) -> Result<Snapshot> {
+    pub(super) fn at(reader: &Arc<Reader>, revision: i64) -> Result<Snapshot> {
         // The reader would take such a number for the current revision.
         if revision < 1 {
             return Err(DatabaseError::Compacted);
         }
-        Ok(Snapshot { db: reader.shared.db.clone(), hold: reader.hold(revision)? })
+        Ok(Snapshot { reader: Arc::clone(reader), hold: reader.hold(revision)? })
     }
 
     /// Returns the revision that it shows.
@@ -77,22 +78,44 @@ impl Snapshot {
 
     /// Returns whether a key exists. It reads no value.
     pub fn contains(&self, key: impl AsRef<[u8]>) -> Result<bool> {
-        Ok(find(&ReaderView::new(&self.db), key.as_ref(), Revision::end_of(self.revision()))?.is_some())
+        Ok(find(&self.trees(), key.as_ref(), Revision::end_of(self.revision()))?.is_some())
     }
 
     /// Returns the number of keys in a range. At a recent revision, it does not visit them.
     pub fn count(&self, keys: impl Into<Keys>) -> Result<u64> {
         let Some(keys) = keys.into().to_range() else { return Ok(0) };
         let at = Revision::end_of(self.revision());
-        Ok(count(&ReaderView::new(&self.db), &keys, Bound::Included(&keys.key), at)?.unsigned_abs())
+        Ok(count(&self.trees(), &keys, Bound::Included(&keys.key), at)?.unsigned_abs())
+    }
+
+    /// Passes each key of a range and its value to `see`, in byte order and without a copy, until it returns false.
+    ///
+    /// ```
+    /// # let dir = tempfile::tempdir()?;
+    /// # let db = cairn_mvcc::Database::open(&dir)?;
+    /// # db.put("color", "red")?;
+    /// let mut bytes = 0;
+    /// db.snapshot().scan(.., |key, value| {
+    ///     bytes += key.len() + value.len();
+    ///     true
+    /// })?;
+    /// assert_eq!(bytes, 8);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn scan(&self, keys: impl Into<Keys>, mut see: impl FnMut(&[u8], &[u8]) -> bool) -> Result<()> {
+        Ok(self.walk(&keys.into(), false, 1).run(
+            #[inline(always)]
+            |row| {
+                let (key, value) = row.key_and_value();
+                Ok(see(key, value))
+            },
+        )?)
     }
 
     /// Passes each key of a range to `see`, in byte order, until it returns false. It reads no value.
     pub fn scan_keys(&self, keys: impl Into<Keys>, mut see: impl FnMut(&[u8]) -> bool) -> Result<()> {
-        let Some(keys) = keys.into().to_range() else { return Ok(()) };
-        let bounds = (Bound::Included(&keys.key[..]), keys.upper());
         let at = Revision::end_of(self.revision());
-        Ok(each_key(&ReaderView::new(&self.db), bounds, at, |key, _| Ok(see(key)))?)
+        Ok(each_key(&self.trees(), keys.into().bounds(), at, |key, _| Ok(see(key)))?)
     }
 
     /// Returns the value of a key, with its revisions and its version.
@@ -102,7 +125,7 @@ impl Snapshot {
 
     /// Iterates over a range such as `"a".."n"` or `..`, in byte order.
     pub fn range(&self, keys: impl Into<Keys>) -> Entries {
-        self.clone().into_range(keys.into())
+        Entries::new(self.clone(), keys.into())
     }
 
     /// Iterates over the keys that begin with `prefix`.
@@ -110,14 +133,17 @@ impl Snapshot {
         self.range(Keys::prefix(prefix))
     }
 
-    pub(super) fn into_range(self, keys: Keys) -> Entries {
-        Entries::new(self.db, self.hold, keys)
+    #[inline]
+    pub(super) fn walk<'a>(&'a self, keys: &'a Keys, is_backward: bool, expected: usize) -> RowWalk<'a> {
+        RowWalk { shared: &self.reader.shared, keys, revision: self.revision(), is_backward, expected }
+    }
+
+    fn trees(&self) -> ReaderView<'_> {
+        ReaderView::of_store(&self.reader.shared)
     }
 
     fn read<T>(&self, key: &[u8], copy: impl FnOnce(KvRef<'_>) -> T) -> Result<Option<T>> {
-        let trees = ReaderView::new(&self.db);
-        let Some(found) = find(&trees, key, Revision::end_of(self.revision()))? else { return Ok(None) };
-        Ok(Some(copy(pair_of(&record_at(&trees, found.revision)?)?)))
+        read_pair(&self.reader, Some(self.revision()), key, copy)
     }
 }
 
@@ -127,26 +153,45 @@ impl fmt::Debug for Snapshot {
     }
 }
 
+#[inline]
 pub(super) fn revision_of_view(view: &View) -> i64 {
     // Each commit has its revision as its stamp, and an open makes the first commit.
     view.stamp() as i64
 }
 
-/// Reads a key without a hold, whose lock all readers would share. A view has every record up to its own revision.
-pub(super) fn read_newest<T>(
-    reader: &Reader,
+/// Reads a key at a held revision, or else at the newest one. That needs no hold, whose lock all readers would share,
+/// because a view has every record up to its own revision.
+#[inline]
+pub(super) fn read_pair<T>(
+    reader: &Arc<Reader>,
+    held: Option<i64>,
     key: &[u8],
     copy: impl FnOnce(KvRef<'_>) -> T,
 ) -> Result<Option<T>> {
     let view = reader.shared.db.view();
-    let Some(cell) = view.get(&IDX, key)? else { return Ok(None) };
+    let Some(cell) = view.lookup(&IDX, key)? else { return Ok(None) };
     let cell = cell_of(&cell)?;
-    if cell.newest.main > revision_of_view(&view) {
+    let revision = if cell.newest.main <= held.unwrap_or(revision_of_view(&view)) {
+        if let Some(pair) = cell.copied_pair(key) {
+            return Ok(Some(copy(pair)));
+        }
+        cell.life.map(|_| cell.newest)
+    } else if let Some(held) = held {
+        resolve(&ReaderView::new(&reader.shared.db), key, &cell, Revision::end_of(held))?
+            .map(|found| found.revision)
+    } else {
         return Snapshot::newest(reader).read(key, copy);
-    }
-    if cell.life.is_none() {
-        return Ok(None);
-    }
-    let record = record_of(cell.newest, view.get(&REV, &cell.newest.to_key())?)?;
-    Ok(Some(copy(pair_of(&record)?)))
+    };
+    Ok(revision.map(|revision| read_record(&view, revision, copy)).transpose()?)
+}
+
+fn read_record<T>(
+    view: &View,
+    revision: Revision,
+    copy: impl FnOnce(KvRef<'_>) -> T,
+) -> std::result::Result<T, Error> {
+    let record = view.lookup(&REV, &revision.to_key())?;
+    let (pair, _) =
+        record.as_deref().and_then(RevisionRecord::decode).ok_or_else(|| missing_record(revision))?;
+    Ok(copy(pair))
 }

@@ -7,11 +7,11 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use super::command::{Command, EncodedWrites, Request};
+use super::command::{Command, EncodedWrites, Request, TxnRequest, Write};
 use super::error::{DatabaseError, Result};
 use super::keys::Keys;
 use crate::keyset::KeySet;
-use crate::ops::{Compare, CompareResult, CompareTarget, KeyRange, Op, RangeEnd};
+use crate::ops::{Compare, CompareResult, CompareTarget, KeyRange, RangeEnd};
 
 const KEY_BYTES_MAX: usize = 64 << 10;
 const TRANSACTION_BYTES_MAX: usize = 256 << 20;
@@ -79,8 +79,8 @@ impl Transaction {
 
     pub(super) fn to_command(&self) -> Result<Command> {
         let mut command = within_limit(&self.writes)?;
-        if has_repeated_key(writes_of(&command))? {
-            command = within_limit(&last_writes(writes_of(&command)))?;
+        if has_repeated_key(txn_of(&command))? {
+            command = within_limit(&last_writes(txn_of(&command)))?;
         }
         let Request::Txn(txn) = &mut command.request else { unreachable!("writes make a transaction") };
         txn.compares.clone_from(&self.compares);
@@ -92,21 +92,18 @@ fn within_limit(writes: &EncodedWrites) -> Result<Command> {
     (writes.bytes() <= TRANSACTION_BYTES_MAX).then(|| writes.to_command()).ok_or(DatabaseError::TooLarge)
 }
 
-fn writes_of(command: &Command) -> &[Op] {
+fn txn_of(command: &Command) -> &TxnRequest {
     let Request::Txn(txn) = &command.request else { unreachable!("writes make a transaction") };
-    &txn.success
+    txn
 }
 
 /// Returns the same writes without the parts that a later one overrides.
-fn last_writes(writes: &[Op]) -> EncodedWrites {
+fn last_writes(txn: &TxnRequest) -> EncodedWrites {
     let mut written_later = KeySet::default();
     let mut kept = Vec::new();
-    for write in writes.iter().rev() {
-        let (keys, value) = match write {
-            Op::Put(op) => (KeyRange { key: op.key.clone(), end: RangeEnd::Single }, op.value.as_ref()),
-            Op::Delete(op) => (op.keys.clone(), None),
-            Op::Range(_) | Op::Txn(_) => unreachable!("a transaction has only puts and deletes"),
-        };
+    for write in Vec::from_iter(txn.writes()).into_iter().rev() {
+        let keys = txn.keys_of(write);
+        let value = if let Write::Put { value, .. } = write { Some(value) } else { None };
         kept.extend(written_later.gaps(&keys).into_iter().rev().map(|keys| (keys, value)));
         written_later.add(&keys);
     }
@@ -127,20 +124,24 @@ impl fmt::Debug for Transaction {
 }
 
 /// Returns whether a key is put twice, or both put and deleted. Fails for a key that no put may have.
-fn has_repeated_key(writes: &[Op]) -> Result<bool> {
-    let mut put = Vec::with_capacity(writes.len());
-    let mut deleted = KeySet::default();
-    for write in writes {
+fn has_repeated_key(txn: &TxnRequest) -> Result<bool> {
+    let mut put = Vec::with_capacity(txn.write_count);
+    for write in txn.writes() {
         match write {
-            Op::Put(op) if op.key.is_empty() => return Err(DatabaseError::EmptyKey),
-            Op::Put(op) if op.key.len() > KEY_BYTES_MAX => return Err(DatabaseError::TooLarge),
-            Op::Put(op) => put.push(&op.key[..]),
-            Op::Delete(op) => deleted.add(&op.keys),
-            Op::Range(_) | Op::Txn(_) => unreachable!("a transaction has only puts and deletes"),
+            Write::Put { key: [], .. } => return Err(DatabaseError::EmptyKey),
+            Write::Put { key, .. } if key.len() > KEY_BYTES_MAX => return Err(DatabaseError::TooLarge),
+            Write::Put { key, .. } => put.push(key),
+            Write::Delete { .. } => {}
         }
     }
     put.sort_unstable();
-    Ok(put.windows(2).any(|pair| pair[0] == pair[1]) || put.iter().any(|key| deleted.contains(key)))
+    let has_put_in = |keys: KeyRange| {
+        let first = put.partition_point(|key| *key < &keys.key[..]);
+        put.get(first).is_some_and(|key| keys.contains(key))
+    };
+    let mut deleted =
+        txn.writes().filter(|write| matches!(write, Write::Delete { .. })).map(|write| txn.keys_of(write));
+    Ok(put.windows(2).any(|pair| pair[0] == pair[1]) || deleted.any(has_put_in))
 }
 
 /// A condition on one key in a [`Transaction`].

@@ -13,17 +13,19 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread;
 
 use cairn_engine::{
-    Db, Error, Result,
+    Corruption, Db, Error, Result,
     embedded::{EMBEDDED_TERM, Maintenance, MaintenanceStep, StoreFiles, UpkeepThread},
     wal::{Entry, Record},
 };
 use parking_lot::Mutex;
 
-use super::command::{Command, Request};
+use super::command::{Command, Request, TxnRequest, Write};
 use super::disk_guard::{DiskGuard, had_space};
 use super::error::DatabaseError;
+use super::watcher::Subscriptions;
 use crate::batch::Batch;
-use crate::outcome::OpDone;
+use crate::keyset::KeySet;
+use crate::ops::{DeleteOp, TxnOp};
 use crate::purge::{PurgeBudget, PurgeProgress};
 use crate::read::Reader;
 use crate::store::Store;
@@ -50,6 +52,7 @@ pub(super) struct Writer {
     upkeep: UpkeepThread,
     store: Arc<LockedStore>,
     files: Arc<StoreFiles>,
+    subscriptions: Arc<Subscriptions>,
     disk_guard: Mutex<DiskGuard>,
     /// Of two backups to one path, the second must find the first one's file.
     backup_turn: Mutex<()>,
@@ -64,10 +67,10 @@ struct LockedStore {
 
 impl Writer {
     /// Replays the WAL, and starts the background thread.
-    pub(super) fn start(files: StoreFiles) -> Result<(Writer, Reader)> {
+    pub(super) fn start(files: StoreFiles, subscriptions: Arc<Subscriptions>) -> Result<(Writer, Reader)> {
         // On a full disk, the next checkpoint makes that slot.
         had_space(files.db.ensure_fallback_slot())?;
-        let store = Store::open(files.db.clone())?.without_compaction_hashes();
+        let store = Store::open(files.db.clone())?.for_database();
         let reader = store.reader();
         let files = Arc::new(files);
         let store = Arc::new(LockedStore { store: Mutex::new(store), unpurged_changes: AtomicU64::new(0) });
@@ -75,6 +78,7 @@ impl Writer {
             upkeep: UpkeepThread::start(Arc::clone(&files), store.clone())?,
             store,
             files,
+            subscriptions,
             disk_guard: Mutex::default(),
             backup_turn: Mutex::default(),
         };
@@ -122,7 +126,7 @@ impl Writer {
         let durable = self.files.wal.durable().last_index;
         if durable > logged_before {
             self.files.db.log_durable(durable);
-            batch.commit(durable, EMBEDDED_TERM)?;
+            self.subscriptions.publish(batch, |batch| batch.commit(durable, EMBEDDED_TERM))?;
             let changes = results.iter().flatten().map(|applied| applied.changes).sum();
             self.store.unpurged_changes.fetch_add(changes, Relaxed);
         }
@@ -186,25 +190,31 @@ impl Writer {
     fn replay(&self, entries: &[Entry]) -> Result<()> {
         // On a full disk the entries stay in memory, as they did in the process that wrote them.
         had_space(self.upkeep.wait_for_room())?;
-        let mut store = self.store.store.lock();
-        let mut batch = store.batch()?;
-        for entry in entries {
-            let request = Request::decode(&entry.data).filter(|_| entry.kind == REQUEST);
-            match request.map(|request| execute(&mut batch, &request)) {
-                Some(Ok(_)) => {}
-                Some(Err(DatabaseError::Storage(failure))) => return Err(failure),
-                Some(Err(_)) | None => return Err(self.files.bad_entry(entry.index)),
+        replay(&mut self.store.store.lock(), entries, &self.files.wal_dir)
+    }
+}
+
+/// Applies entries of the WAL in `wal_dir`.
+pub(super) fn replay(store: &mut Store, entries: &[Entry], wal_dir: &Path) -> Result<()> {
+    let Some(last) = entries.last() else { return Ok(()) };
+    let mut batch = store.batch()?;
+    for entry in entries {
+        let request = Request::decode(&entry.data).filter(|_| entry.kind == REQUEST);
+        match request.map(|request| execute(&mut batch, &request)) {
+            Some(Ok(_)) => {}
+            Some(Err(DatabaseError::Storage(failure))) => return Err(failure),
+            Some(Err(_)) | None => {
+                return Err(Corruption::new(wal_dir, format!("entry {} of the log", entry.index)).into());
             }
         }
-        let last = entries.last().expect("a replay passes no empty part");
-        batch.commit(last.index, last.term).map(drop)
     }
+    batch.commit(last.index, last.term).map(drop)
 }
 
 /// Returns whether a command is certain to need an entry, and takes longer to execute than a thread takes to start.
 fn is_bulk_write(command: &Command) -> bool {
     let Request::Txn(txn) = &command.request else { return false };
-    txn.compares.is_empty() && txn.success.len() >= BULK_WRITES_MIN && command.has_put()
+    txn.compares.is_empty() && txn.write_count >= BULK_WRITES_MIN && command.has_put()
 }
 
 fn execute_all(batch: &mut Batch<'_>, group: &[Command]) -> Result<Vec<CommandResult>> {
@@ -225,16 +235,8 @@ fn execute(batch: &mut Batch<'_>, request: &Request) -> CommandResult {
         Request::Compact(revision) => batch.compact(*revision)?,
         Request::Skip(by) => batch.skip(*by)?,
         Request::Txn(txn) => {
-            let done = batch.txn(txn, &|_| false)?;
-            if !done.succeeded {
-                return Err(DatabaseError::ConditionFailed);
-            }
-            writes = done.responses.len() as u64;
-            for response in done.responses {
-                if let OpDone::Delete(deletion) = response {
-                    deleted += deletion.deleted.unsigned_abs();
-                }
-            }
+            deleted = execute_txn(batch, txn)?;
+            writes = txn.write_count as u64;
         }
     }
     let has_changed = before != (batch.revision(), batch.compact_revision());
@@ -244,6 +246,33 @@ fn execute(batch: &mut Batch<'_>, request: &Request) -> CommandResult {
         changes: writes + deleted,
         needs_entry: has_changed || *request == Request::Begin,
     })
+}
+
+/// Returns the number of deleted keys. No key is both put and deleted: that was resolved before the entry was made.
+fn execute_txn(batch: &mut Batch<'_>, txn: &TxnRequest) -> Result<u64, DatabaseError> {
+    let conditions = TxnOp { compares: txn.compares.clone(), ..TxnOp::default() };
+    if !conditions.compares.is_empty() && !batch.txn(&conditions, &|_| false)?.succeeded {
+        return Err(DatabaseError::ConditionFailed);
+    }
+    let deleted = batch.keeping_failure(|batch| {
+        let mut deleted = 0;
+        // Overlapping ranges would walk the same tombstones again and again.
+        let mut emptied = KeySet::default();
+        for write in txn.writes() {
+            match write {
+                Write::Put { key, value } => batch.put_plain(key, value)?,
+                Write::Delete { key, end: [] } => deleted += u64::from(batch.delete_key(key)?),
+                Write::Delete { .. } => {
+                    let op = DeleteOp { keys: txn.keys_of(write), prev_kv: false };
+                    deleted += batch.write_delete(&op, &emptied.gaps(&op.keys))?.deleted.unsigned_abs();
+                    emptied.add(&op.keys);
+                }
+            }
+        }
+        Ok(deleted)
+    });
+    batch.end_request();
+    Ok(deleted?)
 }
 
 impl Maintenance for LockedStore {

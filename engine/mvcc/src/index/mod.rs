@@ -8,6 +8,7 @@
 //! Never     reads a record, except for fields that the cell of an old revision lacks, and for keys that are only in
 //!           records.
 
+mod dead_ranges;
 mod older;
 
 use std::cell::{Cell as StdCell, RefCell};
@@ -18,13 +19,15 @@ use bytes::Bytes;
 use cairn_engine::tree::{Bounds, ScanMode};
 use cairn_engine::{AppendKey, Cursor, Db, Error, Result, TreeDef, Value, View, WriteTxn};
 
-use crate::cell::{IndexCell, LiveKey, VisibleRevision};
+pub(crate) use self::dead_ranges::DeadRanges;
+use crate::cell::{self, IndexCell, LiveKey, VisibleRevision};
 use crate::counts::{Counts, SharedCounts};
 use crate::hist;
 use crate::kv::{RevisionRecord, pair_of};
 use crate::ops::{KeyRange, RangeEnd};
 use crate::revision::Revision;
 use crate::scheduler::{ReadScheduler, SCANNED_PER_SLICE};
+use crate::shared::SharedStore;
 use crate::trees::{HIST, IDX, REV, SmallTree, damaged};
 
 /// A source through which the trees can be read.
@@ -87,6 +90,11 @@ impl TreeSource for WriterView<'_, '_> {
 /// hold an old checkpoint for long, which would prevent the reuse of space.
 pub(crate) const STEPS_A_VIEW: u32 = 16_384;
 
+/// After this many deleted keys in a row, a walk records them, and looks for a known range to jump over.
+const DEAD_KEYS_A_PASS: u32 = 128;
+/// A walk that has jumped over a range extends it once this many deleted keys follow it.
+const DEAD_KEYS_TO_EXTEND: u32 = 4;
+
 /// A reader's view. The database serves to look up links that are newer than the view.
 pub(crate) struct ReaderView<'a> {
     db: &'a Db,
@@ -96,11 +104,13 @@ pub(crate) struct ReaderView<'a> {
     /// The number of keys, changes and records that were looked at, and the counters that get this number in the end.
     scanned: StdCell<u64>,
     counters: Option<&'a SharedCounts>,
+    dead_ranges: Option<&'a DeadRanges>,
     /// Gives the next turn to a long read.
     scheduler: Option<&'a dyn ReadScheduler>,
 }
 
 impl Drop for ReaderView<'_> {
+    #[inline]
     fn drop(&mut self) {
         if let Some(counters) = self.counters {
             counters.add(&Counts { looked: self.scanned.get(), ..Counts::default() });
@@ -109,32 +119,33 @@ impl Drop for ReaderView<'_> {
 }
 
 impl<'a> ReaderView<'a> {
+    #[inline]
     pub(crate) fn new(db: &'a Db) -> Self {
-        ReaderView::with(db, None, None)
-    }
-
-    /// Makes a snapshot for a request. Its lookups are counted, and a long read works in turns.
-    pub(crate) fn of_request(
-        db: &'a Db,
-        counters: &'a SharedCounts,
-        scheduler: Option<&'a dyn ReadScheduler>,
-    ) -> Self {
-        ReaderView::with(db, Some(counters), scheduler)
-    }
-
-    fn with(
-        db: &'a Db,
-        counters: Option<&'a SharedCounts>,
-        scheduler: Option<&'a dyn ReadScheduler>,
-    ) -> Self {
         ReaderView {
             db,
             view: RefCell::new(db.view()),
             steps: StdCell::new(0),
             scanned: StdCell::new(0),
-            counters,
-            scheduler,
+            counters: None,
+            dead_ranges: None,
+            scheduler: None,
         }
+    }
+
+    /// Its walks share what they learn about deleted keys.
+    #[inline]
+    pub(crate) fn of_store(shared: &'a SharedStore) -> Self {
+        let mut snapshot = ReaderView::new(&shared.db);
+        snapshot.dead_ranges = Some(&shared.dead_ranges);
+        snapshot
+    }
+
+    /// Makes a snapshot for a request. Its lookups are counted, and a long read works in turns.
+    pub(crate) fn of_request(shared: &'a SharedStore, scheduler: Option<&'a dyn ReadScheduler>) -> Self {
+        let mut snapshot = ReaderView::of_store(shared);
+        snapshot.counters = Some(&shared.counters);
+        snapshot.scheduler = scheduler;
+        snapshot
     }
 
     /// Returns the number of keys, changes and records that were looked at.
@@ -143,28 +154,32 @@ impl<'a> ReaderView<'a> {
     }
 
     /// Returns the current view.
+    #[inline]
     pub(crate) fn view(&self) -> View {
         self.view.borrow().clone()
     }
 
-    /// Calls `see` with the message in the record of each of these revisions.
-    pub(crate) fn messages(&self, revisions: &[AppendKey], mut see: impl FnMut(&[u8])) -> Result<()> {
+    /// Calls `see` with the message in the record of each of these revisions, until it returns false. Returns false if
+    /// it did.
+    pub(crate) fn messages(
+        &self,
+        revisions: &[AppendKey],
+        mut see: impl FnMut(&[u8]) -> Result<bool>,
+    ) -> Result<bool> {
         for _ in revisions {
             self.count_scanned()?;
             self.step();
         }
-        self.view.borrow().get_each(&REV, revisions, |key, record| {
+        self.view.borrow().get_while(&REV, revisions, |key, record| {
             match record.and_then(RevisionRecord::message_in) {
-                Some(message) => {
-                    see(message);
-                    Ok(())
-                }
-                None => record_of(revision_of("rev", key)?, None).map(drop),
+                Some(message) => see(message),
+                None => Err(missing_record(revision_of("rev", key)?)),
             }
         })
     }
 
     /// Counts a lookup, and takes a newer view after many.
+    #[inline]
     fn step(&self) {
         self.steps.update(|steps| steps + 1);
         if self.steps.get() == STEPS_A_VIEW {
@@ -248,7 +263,12 @@ pub(crate) fn record_at<T: TreeSource>(trees: &T, revision: Revision) -> Result<
 
 pub(crate) fn record_of(revision: Revision, value: Option<Value>) -> Result<RevisionRecord> {
     let record = value.and_then(RevisionRecord::new);
-    record.ok_or_else(|| Error::from(damaged("rev", format!("record of revision {revision}"))))
+    record.ok_or_else(|| missing_record(revision))
+}
+
+#[cold]
+pub(crate) fn missing_record(revision: Revision) -> Error {
+    damaged("rev", format!("record of revision {revision}")).into()
 }
 
 pub(crate) fn entry_of(at: Revision, bytes: &[u8]) -> Result<hist::HistEntry<'_>> {
@@ -344,40 +364,116 @@ pub(crate) fn each_key(
     each_key_from(snapshot, bounds, false, at, see)
 }
 
-/// Does the same as [`each_key`], from either end. It opens no subtree whose keys were all deleted before `at`.
+/// Does the same as [`each_key`], from either end.
 pub(crate) fn each_key_from(
     snapshot: &ReaderView<'_>,
-    (low, high): Bounds<'_>,
+    bounds: Bounds<'_>,
     is_backward: bool,
     at: Revision,
     mut see: impl FnMut(&[u8], KeyVersion) -> Result<bool>,
 ) -> Result<()> {
+    each_cell(snapshot, bounds, is_backward, at, |key, cell| {
+        match resolve(snapshot, key, &cell_of(cell)?, at)? {
+            Some(found) => see(key, found),
+            None => Ok(true),
+        }
+    })
+}
+
+/// Calls `see` with each key within the bounds that may exist at `at`, and with its cell, until it returns false. It
+/// jumps over long runs of keys that were deleted before `at`.
+#[inline]
+pub(crate) fn each_cell(
+    snapshot: &ReaderView<'_>,
+    (low, high): Bounds<'_>,
+    is_backward: bool,
+    at: Revision,
+    mut see: impl FnMut(&[u8], &[u8]) -> Result<bool>,
+) -> Result<()> {
     // A read within a transaction does not see the rest of its revision.
     let last_whole = if at >= Revision::end_of(at.main) { at.main } else { at.main - 1 };
     let mode = ScanMode { is_backward, skips_weightless_until: u64::try_from(last_whole).ok() };
-    // The key at which the walk continues in a newer view.
+    let (first, last) = if is_backward { (high, low) } else { (low, high) };
+    let note_dead = |near: Bound<&[u8]>, far: Bound<&[u8]>| {
+        if let Some(ranges) = snapshot.dead_ranges {
+            ranges.add(if is_backward { (far, near) } else { (near, far) }, at);
+        }
+    };
+    // The key at which the next pass begins.
     let mut next: Option<Vec<u8>> = None;
+    let mut steps = 0;
     loop {
-        let from = next.take();
-        let rest = |bound| from.as_deref().map_or(bound, Bound::Included);
-        let bounds = if is_backward { (low, rest(high)) } else { (rest(low), high) };
-        let mut steps = 0;
-        snapshot.view().scan_with(&IDX, bounds, mode, |key, cell| {
-            if steps == STEPS_A_VIEW {
-                next = Some(key.to_vec());
-                return Ok(false);
-            }
-            steps += 1;
-            snapshot.count_scanned()?;
-            match resolve(snapshot, key, &cell_of(cell)?, at)? {
-                Some(found) => see(key, found),
-                None => Ok(true),
-            }
-        })?;
+        let resumed = next.take();
+        let start = resumed.as_deref().map_or(first, Bound::Included);
+        let edge = snapshot.dead_ranges.and_then(|ranges| ranges.far_edge(start, is_backward, at));
+        let from = match &edge {
+            None => start,
+            Some(None) => return Ok(()),
+            Some(Some(edge)) if is_backward => Bound::Excluded(&edge[..]),
+            Some(Some(edge)) => Bound::Included(&edge[..]),
+        };
+        let mut pass = WalkPass::new(edge.is_some() || resumed.is_some());
+        let mut is_stopped = false;
+        snapshot.view().scan_with(
+            &IDX,
+            if is_backward { (last, from) } else { (from, last) },
+            mode,
+            #[inline(always)]
+            |key, cell| {
+                if steps == STEPS_A_VIEW || pass.dead_in_a_row == DEAD_KEYS_A_PASS {
+                    next = Some(key.to_vec());
+                    return Ok(false);
+                }
+                steps += 1;
+                snapshot.count_scanned()?;
+                if !cell::is_live(cell) && cell_of(cell)?.newest <= at {
+                    pass.dead_in_a_row += 1;
+                    return Ok(true);
+                }
+                if pass.dead_in_a_row > 0 && pass.is_worth_noting() {
+                    note_dead(start, Bound::Excluded(key));
+                }
+                pass.note_possible_key();
+                is_stopped = !see(key, cell)?;
+                Ok(!is_stopped)
+            },
+        )?;
+        if !is_stopped && pass.is_worth_noting() {
+            note_dead(start, next.as_deref().map_or(last, Bound::Excluded));
+        }
         if next.is_none() {
             return Ok(());
         }
-        snapshot.renew();
+        if steps == STEPS_A_VIEW {
+            steps = 0;
+            snapshot.renew();
+        }
+    }
+}
+
+/// One scan of a walk. Only the deleted keys at its start are recorded, because that needs no copy of any other key.
+struct WalkPass {
+    dead_in_a_row: u32,
+    /// With this many deleted keys at its start, the pass records them.
+    dead_keys_min: u32,
+}
+
+impl WalkPass {
+    #[inline]
+    fn new(continues_a_range: bool) -> WalkPass {
+        let dead_keys_min = if continues_a_range { DEAD_KEYS_TO_EXTEND } else { DEAD_KEYS_A_PASS / 4 };
+        WalkPass { dead_in_a_row: 0, dead_keys_min }
+    }
+
+    #[inline]
+    fn is_worth_noting(&self) -> bool {
+        self.dead_in_a_row >= self.dead_keys_min
+    }
+
+    #[inline]
+    fn note_possible_key(&mut self) {
+        self.dead_in_a_row = 0;
+        self.dead_keys_min = u32::MAX;
     }
 }
 

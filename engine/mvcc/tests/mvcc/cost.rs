@@ -246,3 +246,33 @@ fn an_old_version_among_twenty_thousand_is_found_by_a_search() {
         assert!(looked_at <= bound, "{what}: {looked_at} entries");
     }
 }
+
+#[test]
+fn the_next_job_of_a_queue_costs_the_same_however_many_are_finished_since_the_checkpoint() {
+    for sort_order in [cairn_mvcc::SortOrder::Ascend, cairn_mvcc::SortOrder::Descend] {
+        let mut world = store();
+        let job = |n: usize| key(if sort_order == cairn_mvcc::SortOrder::Ascend { n } else { KEYS - 1 - n });
+        let finish = |world: &mut World, jobs: std::ops::Range<usize>| {
+            let mut keys = Vec::from_iter(jobs.map(job));
+            keys.sort();
+            world.apply(|batch, _| batch.delete_keys(&keys)).0.expect("applies");
+        };
+        let next_job = |world: &World| {
+            let reader = world.reader();
+            let before = reader.counts().looked;
+            let done = reader
+                .range(&RangeOp { limit: 1, sort_order, ..RangeOp::new(KeyRange::all()) })
+                .expect("reads");
+            let key = Bytes::copy_from_slice(KvRef::decode(&done.kvs[0]).expect("a pair").key);
+            (key, reader.counts().looked - before)
+        };
+        finish(&mut world, 0..3000);
+        assert!(next_job(&world).1 >= 3000, "the first look visits them");
+        for n in 3000..3300 {
+            let (found, looked) = next_job(&world);
+            assert_eq!(found, job(n));
+            assert!(looked <= 8, "{looked} keys for job {n}");
+            finish(&mut world, n..n + 1);
+        }
+    }
+}

@@ -8,19 +8,20 @@
 //! Never     leaves anything out, not even compacted entries that still wait to be purged.
 
 use cairn_backup::load;
+use cairn_engine::embedded::EmbeddedKind;
 use cairn_engine::inspect::Store;
-use cairn_engine::{DICTIONARIES, Db, Error, Options, TreeKind};
-use cairn_mvcc::{SCHEMA, is_mostly_key};
+use cairn_engine::{DICTIONARIES, Db, Error, FEATURES, Options, TreeKind};
+use cairn_mvcc::{IDX, INDEX_COPIES, InspectedStore, SCHEMA, is_mostly_key};
 use serde::Serialize;
 
-use super::follow::log_behind;
+use super::follow::{cache_lookups, log_behind};
 use super::peers::refuse_incomplete_copy;
 use super::{CheckpointReport, PAGE, next_step, vfs};
 use crate::bytes::percent;
 use crate::cli::DefragArgs;
 use crate::copy::StoppedMemberLock;
 use crate::member_paths::MemberPaths;
-use crate::outcome::{Outcome, Soundness};
+use crate::outcome::{Failure, Outcome, Soundness};
 use crate::output::{FactList, Output};
 use crate::store_kind::StoreKind;
 use crate::target::{self, NewDataDir};
@@ -69,13 +70,17 @@ pub(crate) fn run(args: &DefragArgs, output: &mut Output) -> Outcome {
     let store = Store::open(&vfs(), &paths.store, SCHEMA)?;
     refuse_incomplete_copy(&paths)?;
     let part = log_behind(&paths, &store)?;
+    let has_copies = args.format.unwrap_or(store.format()) == 3;
+    if args.format == Some(3) && EmbeddedKind::of_log_owner(part.member_id) != Some(EmbeddedKind::Database) {
+        return Err(Failure::Usage("only a `Database` gains from format 3: use --format 2".to_owned()));
+    }
     let install = target::install()?;
     // The other members may run an older build, so only the operator makes a store format 2 here.
     let mut options = Options::default();
-    options.compress_values = args.format.unwrap_or(store.format()) == 2;
+    options.compress_values = args.format.map_or(store.is_compressed(), |format| format > 1);
     let db = Db::create(target.store(), StoreKind::of(&store).schema(), install, options)?;
     db.set_repeated_values(is_mostly_key);
-    let entries = load_all(&store, &db)?;
+    let entries = load_all(&store, &db, has_copies)?;
     load::finish(&db)?;
     drop(db);
     target.make_log(&part, install)?;
@@ -110,12 +115,23 @@ pub(crate) fn run(args: &DefragArgs, output: &mut Output) -> Outcome {
     Ok(Soundness::Sound)
 }
 
-/// Loads all trees of `store` into `db`. Returns the number of entries.
-fn load_all(store: &Store, db: &Db) -> Result<u64, Error> {
+/// Loads all trees of `store` into `db`. The new index has copies of all small values, or of none. Returns the number
+/// of entries.
+fn load_all(store: &Store, db: &Db, has_copies: bool) -> Result<u64, Error> {
     let slot = store.slot();
     let view = store.view();
-    // The new store trains its own dictionaries.
-    let trees = || StoreKind::of(store).schema().iter().filter(|tree| tree.id != DICTIONARIES.id);
+    // The new store trains its own dictionaries, and has its own features.
+    let trees = || {
+        StoreKind::of(store).schema().iter().filter(|tree| ![DICTIONARIES.id, FEATURES.id].contains(&tree.id))
+    };
+    let converts_cells = has_copies || store.format() == 3;
+    let contents = converts_cells.then(|| InspectedStore::new(store.view())).transpose()?;
+    if has_copies {
+        cache_lookups(store);
+        let mut txn = db.begin()?;
+        txn.insert(&FEATURES, INDEX_COPIES, b"")?;
+        txn.commit(slot.meta.clone(), slot.stamp)?;
+    }
     let total = trees().map(|tree| view.root(tree).bytes).sum::<u64>() + view.saved_bytes()?;
     let mut progress = Progress::new("loading", ProgressUnit::Bytes, total);
     let mut entries = 0;
@@ -137,7 +153,17 @@ fn load_all(store: &Store, db: &Db) -> Result<u64, Error> {
                     }
                     _ => {
                         let weight = (tree.weight)(key, value) as i64;
-                        txn.put(tree, key, value.clone().into_bytes(), weight);
+                        match &contents {
+                            Some(contents) if tree.id == IDX.id => {
+                                txn.put_slice(
+                                    tree,
+                                    key,
+                                    &contents.convert_cell(key, value, has_copies)?,
+                                    weight,
+                                );
+                            }
+                            _ => txn.put_slice(tree, key, value, weight),
+                        }
                     }
                 }
                 entries += 1;

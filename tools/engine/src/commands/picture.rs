@@ -20,7 +20,7 @@ const SVG_CELL: u64 = 6;
 const LEGEND_LINE: u64 = 18;
 
 /// Colours of the trees. The largest trees usually come first. The colours are easy to tell apart.
-const TREE_COLOURS: [(u8, &str); 10] = [
+const TREE_COLOURS: [(u8, &str); 11] = [
     (39, "#1f77b4"),
     (208, "#ff7f0e"),
     (34, "#2ca02c"),
@@ -31,6 +31,7 @@ const TREE_COLOURS: [(u8, &str); 10] = [
     (142, "#bcbd22"),
     (44, "#17becf"),
     (18, "#393b79"),
+    (22, "#637939"),
 ];
 
 fn colours(state: PageState) -> (u8, &'static str) {
@@ -193,7 +194,7 @@ mod tests {
     #[test]
     fn every_tree_has_a_letter_of_its_own() {
         let mut letters = letters();
-        assert_eq!(letters.iter().collect::<String>(), "rhialmeutd");
+        assert_eq!(letters.iter().collect::<String>(), "rhialmeutdf");
         letters.sort_unstable();
         letters.dedup();
         assert_eq!(letters.len(), SCHEMA.len());

@@ -324,6 +324,29 @@ fn no_command_reads_a_store_of_small_pairs_many_times_over() {
             .expect("it runs");
         let read_bytes: u64 = String::from_utf8_lossy(&output.stdout).trim().parse().expect("a number");
         println!("{command} reads {read_bytes} bytes of {store_bytes}");
-        assert!(read_bytes <= 5 * store_bytes, "{command} reads {read_bytes} bytes of {store_bytes}");
+        assert!(read_bytes <= 3 * store_bytes, "{command} reads {read_bytes} bytes of {store_bytes}");
     }
+}
+
+#[test]
+fn defrag_takes_a_database_out_of_format_3_and_back() {
+    let temp = tempfile::tempdir().expect("a temporary directory");
+    let path = |name: &str| temp.path().join(name).display().to_string();
+    let run = |args: &[&str]| {
+        let output = Command::new(env!("CARGO_BIN_EXE_engine")).args(args).output().expect("it runs");
+        assert!(output.status.success(), "{args:?}: {output:?}");
+        String::from_utf8(output.stdout).expect("it is text")
+    };
+    make_database(path("first").as_ref());
+    let entries =
+        |name| Vec::from_iter(Database::open_read_only(path(name)).expect("it opens").range(..).flatten());
+    for (from, to, format, line) in
+        [("first", "plain", "2", "1, and before 3"), ("plain", "copied", "3", "3, and before 1")]
+    {
+        let report = run(&["defrag", &path(from), &path(to), "--format", format]);
+        assert!(report.contains(line), "{report}");
+        run(&["check", "--deep", &path(to)]);
+        assert_eq!(entries(to), entries("first"));
+    }
+    assert_eq!(entries("first").len(), 2);
 }

@@ -9,9 +9,7 @@ use cairn_engine::embedded::{EmbeddedKind, RevisionStore, StoreFiles};
 use cairn_engine::sim::{SimVfs, SplitMix};
 use cairn_mvcc::{Condition, Database, DatabaseError, Entry, Keys, Transaction};
 
-use super::{all, number, open};
-
-type TestResult = Result<(), Box<dyn std::error::Error>>;
+use super::{TestResult, all, number, open};
 
 fn fill(db: &Database, keys: u64, value: impl Fn(u64) -> Vec<u8>) -> i64 {
     let mut transaction = Transaction::new();
@@ -310,5 +308,21 @@ fn a_prefix_is_replaced_in_one_revision_and_a_watcher_sees_each_key_once() -> Te
     let changes = format!("{:?}", watcher.next().expect("a revision")?);
     assert_eq!(changes, r#"["p/gone" deleted at revision 3, "p/kept" = "new" at revision 3]"#);
     assert_eq!((db.count(..)?, db.contains("p/gone")?), (1, false));
+    Ok(())
+}
+
+#[test]
+fn the_space_of_deleted_keys_is_back_after_a_compaction_and_a_close() -> TestResult {
+    let disk = SimVfs::new();
+    disk.stop_recording();
+    let mut options = Database::default_options();
+    options.vfs = std::sync::Arc::new(disk.clone());
+    options.compress_values = false;
+    let db = Database::open_with("/store", options)?;
+    fill(&db, 60_000, |_| vec![7; 400]);
+    db.delete_range(..)?;
+    db.compact(db.revision())?;
+    db.close()?;
+    assert!(disk.used_bytes() <= 2 << 20, "{} bytes are left of 24 MB", disk.used_bytes());
     Ok(())
 }

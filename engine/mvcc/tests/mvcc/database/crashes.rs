@@ -1,9 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-//! No power failure and no failed call of the disk loses a write that has returned.
+//! No power failure, no kill and no failed call of the disk loses a write that has returned.
 
+use std::io::{BufRead as _, BufReader};
+use std::process::{Command, Stdio};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::thread;
 
+use cairn_engine::io::{PortableVfs, StdVfs};
 use cairn_engine::sim::{Explorer, Fault, SearchLimits, SimVfs, SplitMix};
 use cairn_mvcc::{Database, DatabaseError, Transaction};
 
@@ -116,5 +120,45 @@ fn after_a_failed_write_or_sync_no_write_succeeds_until_the_next_open() {
             );
         }
         assert!(failures > 0, "{fault:?}");
+    }
+}
+
+/// A child of this test writes until it is killed. The rounds take turns with the two kinds of real files.
+#[test]
+fn a_killed_process_loses_no_write_with_or_without_the_calls_of_linux() {
+    const NAME: &str =
+        "database::crashes::a_killed_process_loses_no_write_with_or_without_the_calls_of_linux";
+    const CHILD_DIR: &str = "CAIRN_TEST_KILLED_DIR";
+    let open = |dir: &std::path::Path| {
+        let mut options = Database::default_options();
+        options.vfs = if dir.ends_with("portable") { Arc::new(PortableVfs) } else { Arc::new(StdVfs) };
+        options.overlay_bytes = 8 << 10;
+        options.overlay_bytes_max = 0;
+        Database::open_with(dir, options).expect("it opens")
+    };
+    if let Some(dir) = std::env::var_os(CHILD_DIR) {
+        let db = open(dir.as_ref());
+        for step in last_step(&db, 1) + 1.. {
+            write_step(&db, 1, step).expect("it writes");
+            println!("\nstep {step}");
+        }
+    }
+    let root = tempfile::tempdir().expect("a temporary directory");
+    for seed in 0..24 {
+        println!("seed {seed}");
+        let dir = root.path().join(if seed % 2 == 0 { "portable" } else { "linux" });
+        let mut command = Command::new(std::env::current_exe().expect("own path"));
+        command.args(["--exact", NAME, "--nocapture"]).env(CHILD_DIR, &dir);
+        let mut child = command.stdout(Stdio::piped()).spawn().expect("it starts");
+        let lines = BufReader::new(child.stdout.take().expect("it is a pipe")).lines();
+        let mut steps = lines.filter_map(|line| line.ok()?.strip_prefix("step ")?.parse::<u64>().ok());
+        let seen = steps.nth(SplitMix::new(seed).below(40) as usize);
+        child.kill().expect("it runs");
+        let acknowledged = steps.last().or(seen).expect("the child has written");
+        child.wait().expect("it has ended");
+        let read_only = last_step(&Database::open_read_only(&dir).expect("it opens"), 1);
+        let found = last_step(&open(&dir), 1);
+        assert!((acknowledged..=acknowledged + 1).contains(&found), "step {found} after {acknowledged}");
+        assert_eq!(read_only, found);
     }
 }

@@ -4,13 +4,19 @@
 mod calls;
 mod crashes;
 mod files;
+mod formats;
 mod full_disk;
+mod opens;
+mod reads;
 mod threads;
+mod watchers;
 
 use std::sync::Arc;
 
 use cairn_engine::sim::SimVfs;
 use cairn_mvcc::{Database, DatabaseError};
+
+type TestResult = Result<(), Box<dyn std::error::Error>>;
 
 /// Its checkpoints are so small that they run beside the writes of a test.
 fn try_open(disk: &SimVfs) -> Result<Database, DatabaseError> {
