@@ -71,3 +71,20 @@ fn a_wrong_copy_fails_the_check_and_changes_the_hash_of_its_slice() -> TestResul
     assert_ne!(hash()?.hash, right_hash);
     Ok(())
 }
+
+/// The file is the backup of a database after the puts of `a` = `old`, `a` = `new`, `empty` and `long`.
+#[test]
+fn format_3_opens_for_ever() -> TestResult {
+    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/golden/database-3.backup");
+    let dir = tempfile::tempdir()?;
+    let db = Database::restore(golden, &dir)?;
+    assert_eq!(db.get("a")?, Some(b"new".to_vec()));
+    assert_eq!(db.snapshot_at(2)?.get("a")?, Some(b"old".to_vec()));
+    assert_eq!(db.get("empty")?, Some(Vec::new()));
+    assert_eq!(db.get("long")?, Some(vec![7; 33]));
+    db.close()?;
+    let store = inspect(dir.path(), SCHEMA)?;
+    assert_eq!(store.format(), 3);
+    assert!(store.view().get(&IDX, b"a")?.expect("it exists").starts_with(b"\x05\x03new"));
+    Ok(())
+}
