@@ -8,7 +8,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::BenchResult;
+use crate::store::BenchResult;
 
 const ROOT: &str = "/sys/fs/cgroup";
 

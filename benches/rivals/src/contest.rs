@@ -6,7 +6,6 @@
 //!           2. each round has new stores, except for the data sets that take long to load.
 //! Never     discards a sample.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -15,11 +14,11 @@ use std::time::Instant;
 use clap::{Parser, ValueEnum};
 use rustix::fs::{Advice, fadvise};
 
-use crate::BenchResult;
 use crate::cgroup::MemoryCgroup;
 use crate::machine;
-use crate::report::Report;
+use crate::report::{Report, Sample, Samples, Size};
 use crate::settings::Settings;
+use crate::store::BenchResult;
 use crate::stores::{self, Entrant, StoreBinary};
 use crate::values::DataSet;
 use crate::worker::{ThreadStats, Validation, Worker};
@@ -31,28 +30,6 @@ const SAMPLE_TO_VALIDATION: u64 = 10;
 /// Unrecorded samples that fill the memory of a large store.
 const LARGE_WARM_UPS: u64 = 6;
 
-#[derive(Clone, Copy, Default)]
-pub(crate) struct Sample {
-    pub per_second: f64,
-    /// Of the whole process, for each operation.
-    pub cpu_ns: f64,
-    pub p99_us: f64,
-    pub writes_per_second: f64,
-    /// The counters of [`Worker::bytes_written`], for each byte of keys and values that was put.
-    pub amplification: [f64; 2],
-    /// Only a load and the churn measure it.
-    pub size: Size,
-    /// The inserts minus the deletions.
-    growth: i64,
-}
-
-/// Bytes on the disk, not counting holes.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct Size {
-    pub data: u64,
-    pub wal: u64,
-}
-
 /// What a worker has reported about a trace.
 struct Measurement {
     threads: Vec<ThreadStats>,
@@ -60,10 +37,19 @@ struct Measurement {
     written: [u64; 2],
 }
 
-pub(crate) type Samples = BTreeMap<(Workload, &'static str), Vec<Sample>>;
+/// Compares cairn_mvcc::Database with LMDB, redb, fjall, surrealkv, bbolt, SQLite and RocksDB.
+#[derive(Parser)]
+#[command(bin_name = "cargo bench -p cairn-rivals --")]
+struct CommandLine {
+    /// Workloads, separated by commas; the load that they need runs too [default: all]
+    #[arg(long, value_delimiter = ',')]
+    workloads: Vec<Workload>,
+    #[command(flatten)]
+    settings: Settings,
+}
 
 pub(crate) fn run(rivals: &[Entrant]) -> BenchResult<()> {
-    let settings = &Settings::parse();
+    let CommandLine { workloads: wanted, settings } = &CommandLine::parse();
     let out = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/rivals");
     let out = settings.out.as_ref().unwrap_or(&out);
     fs::create_dir_all(out)?;
@@ -73,7 +59,7 @@ pub(crate) fn run(rivals: &[Entrant]) -> BenchResult<()> {
     fs::create_dir_all(&dir)?;
     let about = format!("{}; {}; commit {}", machine::today(), machine::describe(&dir), machine::commit());
     let begin = Instant::now();
-    let mut contest = Contest { settings, stores, dir, samples: Samples::new(), notes: Vec::new() };
+    let mut contest = Contest { settings, wanted, stores, dir, samples: Samples::new(), notes: Vec::new() };
     contest.run_on_new_stores(Workload::Load, Workload::Read)?;
     contest.run_on_new_stores(Workload::JsonLoad, Workload::JsonRead)?;
     if settings.objects.is_some() {
@@ -89,6 +75,7 @@ pub(crate) fn run(rivals: &[Entrant]) -> BenchResult<()> {
 
 struct Contest<'a> {
     settings: &'a Settings,
+    wanted: &'a [Workload],
     stores: &'a [StoreBinary],
     dir: PathBuf,
     samples: Samples,
@@ -217,7 +204,7 @@ impl Contest<'_> {
 
     /// Returns the wanted workloads of a data set, and writes its bodies if there are any.
     fn prepare(&self, data: DataSet) -> BenchResult<Vec<Workload>> {
-        let wanted = &self.settings.workloads;
+        let wanted = self.wanted;
         let mut workloads = Workload::value_variants().to_vec();
         workloads.retain(|workload| workload.data_set() == data);
         workloads.retain(|workload| wanted.is_empty() || wanted.contains(workload));

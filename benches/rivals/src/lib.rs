@@ -13,28 +13,23 @@ mod objects;
 mod replay;
 mod report;
 mod settings;
+mod store;
 mod stores;
 mod table;
 mod values;
 mod worker;
 mod workload;
 
-use std::error::Error;
 use std::process::ExitCode;
 
-pub use stores::{Entrant, KeyStore, Tuning, Write};
-
-pub type BenchResult<T> = Result<T, Box<dyn Error + Send + Sync>>;
-pub type Key = [u8; 16];
-
-/// The first argument of a worker.
-const WORKER: &str = "worker";
+pub use store::{BenchResult, Key, KeyStore, Tuning, Write};
+pub use stores::Entrant;
 
 /// Runs a comparison of Cairn with `rivals`, or one of their workers, depending on the command line.
 pub fn main(rivals: &[Entrant]) -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let done = match &args[..] {
-        [first, name] if first == WORKER => stores::work(rivals, name),
+        [first, name] if first == worker::WORKER => stores::work(rivals, name),
         _ => contest::run(rivals),
     };
     match done {

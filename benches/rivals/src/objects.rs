@@ -9,7 +9,7 @@ use std::fs;
 
 use prost::Message;
 
-use crate::BenchResult;
+use crate::store::BenchResult;
 
 #[derive(Clone)]
 pub(crate) struct Objects(pub Vec<Vec<u8>>);

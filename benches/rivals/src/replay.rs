@@ -20,10 +20,9 @@ use std::{fs, io, thread};
 
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::stores::{KeyStore, Tuning, Write};
+use crate::store::{BenchResult, Key, KeyStore, Tuning, Write};
 use crate::values::{ID_BYTES, LENGTH_AT, key, stated_length};
 use crate::workload::{Operation, STEP_BYTES, Step};
-use crate::{BenchResult, Key};
 
 pub(crate) fn serve<S: KeyStore>(dir: &Path) -> BenchResult<()> {
     let mut bodies = Vec::new();

@@ -4,12 +4,12 @@
 //! Holds     1. the output fits 80 columns;
 //!           2. a goal has a verdict only if all its stores have enough samples.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use crate::BenchResult;
-use crate::contest::{Sample, Samples};
 use crate::settings::Settings;
+use crate::store::BenchResult;
 use crate::stores::{BBOLT, CAIRN, ROCKSDB, SQLITE, StoreBinary};
 use crate::table::{TextTable, rate, ratio};
 use crate::values::DataSet;
@@ -75,6 +75,30 @@ impl Cost {
         }
     }
 }
+
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Sample {
+    pub per_second: f64,
+    /// Of the whole process, for each operation.
+    pub cpu_ns: f64,
+    pub p99_us: f64,
+    pub writes_per_second: f64,
+    /// The counters of [`Worker::bytes_written`], for each byte of keys and values that was put.
+    pub amplification: [f64; 2],
+    /// Only a load and the churn measure it.
+    pub size: Size,
+    /// The inserts minus the deletions.
+    pub growth: i64,
+}
+
+/// Bytes on the disk, not counting holes.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Size {
+    pub data: u64,
+    pub wal: u64,
+}
+
+pub(crate) type Samples = BTreeMap<(Workload, &'static str), Vec<Sample>>;
 
 pub(crate) struct Report<'a> {
     pub settings: &'a Settings,

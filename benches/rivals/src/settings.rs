@@ -1,23 +1,20 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The command line of a comparison.
+//! The stores, sizes and directories of a comparison.
 
 use std::path::PathBuf;
 
-use clap::{Parser, value_parser};
+use clap::{Args, value_parser};
 
 use crate::objects::Objects;
-use crate::workload::{THREADS_MAX, Workload};
 
-/// Compares cairn_mvcc::Database with LMDB, redb, fjall, surrealkv, bbolt, SQLite and RocksDB.
-#[derive(Parser)]
-#[command(bin_name = "cargo bench -p cairn-rivals --")]
+/// `native/worker.h` has the same bound.
+pub(crate) const THREADS_MAX: u64 = 16;
+
+#[derive(Args)]
 pub(crate) struct Settings {
     /// Stores to compare with Cairn, separated by commas [default: all that are installed]
     #[arg(long, value_delimiter = ',')]
     pub only: Vec<String>,
-    /// Workloads, separated by commas; the load that they need runs too [default: all]
-    #[arg(long, value_delimiter = ',')]
-    pub workloads: Vec<Workload>,
     /// Samples for each store and workload
     #[arg(long, default_value_t = 5, value_parser = value_parser!(u64).range(1..))]
     pub rounds: u64,

@@ -7,8 +7,8 @@
 
 use cairn_engine::random::SplitMix;
 
-use crate::Key;
 use crate::settings::Settings;
+use crate::store::Key;
 
 pub(crate) const ID_BYTES: usize = 8;
 pub(crate) const LENGTH_AT: usize = ID_BYTES + size_of::<u32>();

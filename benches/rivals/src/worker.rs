@@ -12,14 +12,15 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 
 use rustix::process::Signal;
 
-use crate::BenchResult;
-use crate::WORKER;
 use crate::cgroup::MemoryCgroup;
 use crate::settings::Settings;
+use crate::store::BenchResult;
 use crate::stores::StoreBinary;
 use crate::values::DataSet;
 use crate::workload::{Step, Trace};
 
+/// The first argument of a worker.
+pub(crate) const WORKER: &str = "worker";
 /// Under a memory limit, a cache gets a quarter of it, as fjall recommends.
 pub(crate) const MEMORY_TO_CACHE: u64 = 4;
 

@@ -8,12 +8,10 @@
 
 use clap::ValueEnum;
 
-use crate::settings::Settings;
+use crate::settings::{Settings, THREADS_MAX};
 use crate::values::DataSet;
 use crate::values::Rng;
 
-/// `native/worker.h` has the same bound.
-pub(crate) const THREADS_MAX: u64 = 16;
 pub(crate) const STEP_BYTES: usize = 16;
 /// Reading the clock costs a tenth of a cached point read, so only one read in this many is timed.
 const TIMED_READ_STRIDE: u64 = 16;

@@ -60,8 +60,7 @@ impl<'a> HistEntry<'a> {
             varint::put(&mut out, self.version as u64);
         }
         out.extend_from_slice(key);
-        // `Bytes` needs a second allocation for a vector with spare room, and would keep both.
-        out.as_slice().to_vec()
+        out
     }
 
     /// Returns the revision of the pair that this change replaced or deleted. A put that creates a key has none: its

@@ -8,7 +8,7 @@
 use std::path::Path;
 
 use cairn_rivals::{BenchResult, Key, KeyStore, Tuning, Write};
-use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
+use redb::{Database, ReadableDatabase, TableDefinition};
 
 const TABLE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("entries");
 
