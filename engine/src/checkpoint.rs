@@ -12,7 +12,6 @@ use crate::commit::{CheckpointSeq, CommitMeta};
 use crate::dictionaries::{DictionarySet, DictionarySource, codec};
 use crate::error::Result;
 use crate::format::slot::CommitSlot;
-use crate::lookup_cache::LookupCache;
 use crate::options::{Options, PageSourceKind};
 use crate::page::{Lent, PAGE_BYTES, PageBuf, TreeRoot};
 use crate::prefetch;
@@ -36,7 +35,6 @@ pub(crate) struct Checkpoint {
     /// The index of the tree of dictionaries, if that has any.
     dictionary_tree: Option<usize>,
     dictionaries: OnceLock<DictionarySet>,
-    lookup_cache: OnceLock<Arc<LookupCache>>,
 }
 
 impl Checkpoint {
@@ -61,7 +59,6 @@ impl Checkpoint {
             branches,
             dictionary_tree,
             dictionaries: OnceLock::new(),
-            lookup_cache: OnceLock::new(),
         }
     }
 
@@ -172,18 +169,10 @@ impl Checkpoint {
         let ctx = &self.ctxs[tree_index];
         let root = &self.roots[tree_index];
         if src.lends() {
-            return tree::lookup::<&[u8], _>(src, ctx, root, key);
+            tree::lookup::<&[u8], _>(src, ctx, root, key)
+        } else {
+            tree::lookup::<PageBuf, _>(src, ctx, root, key)
         }
-        match self.lookup_cache.get() {
-            Some(cache) => tree::lookup::<PageBuf, _>(&cache.over(&self.source), ctx, root, key),
-            None => tree::lookup::<PageBuf, _>(src, ctx, root, key),
-        }
-    }
-
-    /// Keeps the nodes that lookups read from now on.
-    pub(crate) fn cache_lookups(&self, bytes_max: usize) {
-        assert!(self.source.map().is_none(), "a map has the page cache");
-        self.lookup_cache.get_or_init(|| Arc::new(LookupCache::new(bytes_max)));
     }
 
     pub(crate) fn weight(&self, tree_index: usize, lo: Bound<&[u8]>, hi: Bound<&[u8]>) -> Result<u64> {
@@ -191,8 +180,7 @@ impl Checkpoint {
     }
 
     pub(crate) fn cursor(&self, tree_index: usize) -> tree::Cursor<FileSource> {
-        let source = self.source.with_kept(self.lookup_cache.get().cloned());
-        tree::Cursor::new(source, &self.ctxs[tree_index], &self.roots[tree_index])
+        tree::Cursor::new(self.source.clone(), &self.ctxs[tree_index], &self.roots[tree_index])
     }
 
     pub(crate) fn source(&self) -> &FileSource {

@@ -19,7 +19,7 @@ use crate::error::{Corruption, Error, Result};
 use crate::io::mode::{self, FileVersion, PageRequest, ReadMode};
 use crate::io::window::ReadWindow;
 use crate::io::{MapView, VFile};
-use crate::lookup_cache::LookupCache;
+use crate::lookup_cache::{CachedReads, LookupCache};
 use crate::mutants::planted;
 use crate::page::{ExtentBytes, Lent, PAGE_BYTES, PageBuf, PageId, PageSource};
 use crate::recheck;
@@ -79,6 +79,8 @@ pub(crate) struct TreeFile {
     cold_writes: Mutex<Vec<Range<u64>>>,
     /// A corrupt page of a file that is only read, and the bytes that reads return for it.
     pub(crate) replaced_page: OnceLock<(PageId, Box<[u8; PAGE_BYTES]>)>,
+    /// Only a file that is read from outside has one.
+    pub(crate) lookup_cache: OnceLock<LookupCache>,
     pub(crate) residency: Residency,
     pub(crate) decoded: DecodedCache,
     pub(crate) counters: FileCounters,
@@ -96,6 +98,7 @@ impl TreeFile {
             is_mapped: AtomicBool::new(false),
             cold_writes: Mutex::default(),
             replaced_page: OnceLock::new(),
+            lookup_cache: OnceLock::new(),
             residency: Residency::default(),
             decoded: DecodedCache::default(),
             counters: FileCounters::default(),
@@ -342,17 +345,11 @@ impl TreeFile {
 pub(crate) struct FileSource {
     file: Arc<TreeFile>,
     map: Option<MapView>,
-    /// Extents that need not be read again. This source adds none.
-    kept: Option<Arc<LookupCache>>,
 }
 
 impl FileSource {
     pub(crate) fn new(file: Arc<TreeFile>, map: Option<MapView>) -> Self {
-        Self { file, map, kept: None }
-    }
-
-    pub(crate) fn with_kept(&self, kept: Option<Arc<LookupCache>>) -> Self {
-        Self { kept, ..self.clone() }
+        Self { file, map }
     }
 
     pub(crate) fn file(&self) -> &Arc<TreeFile> {
@@ -475,17 +472,26 @@ impl FileSource {
     }
 
     #[inline(always)]
-    fn bytes_of(&self, first: PageId, npages: u32) -> Result<PageBuf, Error> {
+    fn bytes_of(&self, first: PageId, npages: u32, is_lookup: bool) -> Result<PageBuf, Error> {
         let bytes = npages as usize * PAGE_BYTES;
         if let Some(map) = self.map_of(first, npages) {
             return Ok(map.slice(first.byte_offset(), bytes).into());
         }
-        if let Some(kept) = self.kept.as_ref().and_then(|kept| kept.get(first, npages)) {
+        self.read_extent(first, npages, is_lookup)
+    }
+
+    fn read_extent(&self, first: PageId, npages: u32, is_lookup: bool) -> Result<PageBuf, Error> {
+        let cache = self.file.lookup_cache.get();
+        if let Some(kept) = cache.and_then(|cache| cache.get(first, npages)) {
             return Ok(kept);
         }
-        let mut buf = vec![0; bytes];
+        let mut buf = vec![0; npages as usize * PAGE_BYTES];
         self.file.read(first, &mut buf)?;
-        Ok(buf.into())
+        let extent = PageBuf::from(buf);
+        if let Some(cache) = cache.filter(|cache| is_lookup || cache.reads == CachedReads::All) {
+            cache.offer(first, npages, &extent);
+        }
+        Ok(extent)
     }
 }
 
@@ -502,7 +508,7 @@ impl PageSource for CallSource<'_> {
     #[inline]
     fn extent(&self, first: PageId, npages: u32) -> Result<PageBuf, Error> {
         self.extents.set(self.extents.get() + 1);
-        self.source.bytes_of(first, npages)
+        self.source.bytes_of(first, npages, true)
     }
 
     #[inline]
@@ -542,7 +548,7 @@ impl PageSource for CallSource<'_> {
 impl PageSource for FileSource {
     fn extent(&self, first: PageId, npages: u32) -> Result<PageBuf, Error> {
         count(&self.file.counters.extents_read, 1);
-        self.bytes_of(first, npages)
+        self.bytes_of(first, npages, false)
     }
 
     #[inline]

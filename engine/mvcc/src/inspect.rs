@@ -277,9 +277,8 @@ impl InspectedStore {
         found: &mut dyn FnMut(Corruption),
     ) -> Result<ContentCheck> {
         let mut check = ContentChecker { stored: self, tick, found, done: ContentCheck::default() };
-        // The lookups of the index come first, so that the walk over the records finds their leaves in the cache.
-        check.index()?;
         check.records()?;
+        check.index()?;
         check.attachments()?;
         Ok(check.done)
     }

@@ -7,7 +7,7 @@
 //!           3. the exit code is 0 only if the files have all data of their member or embedded store.
 //! Never     repairs.
 
-use cairn_engine::inspect::{Findings, Store, with_store};
+use cairn_engine::inspect::{CachedReads, Findings, Store, with_store};
 use cairn_engine::wal::LogSurvey;
 use cairn_engine::{Corruption, DICTIONARIES, Error};
 use cairn_mvcc::{ContentCheck, InspectedStore, SCHEMA};
@@ -16,7 +16,7 @@ use serde::Serialize;
 
 use super::PAGE;
 use super::damage::{self, DamageReport};
-use super::follow::{MemberContents, cache_lookups};
+use super::follow::{MemberContents, cache_reads};
 use super::log::{self, LogReport};
 use crate::bytes::percent;
 use crate::cli;
@@ -193,6 +193,9 @@ fn pass(store: &Store, deep: bool) -> Result<CheckReport, Error> {
     let start_rebuilds_map = used.is_none();
     let total = used.map_or(0, |runs| runs.iter().map(|(_, n)| n).sum::<u64>());
     let mut progress = Progress::new("checking", ProgressUnit::Bytes, total * PAGE);
+    if deep {
+        cache_reads(store, CachedReads::All);
+    }
     let (trees, extents) = walk(store, &mut findings, &mut progress)?;
     drop(progress);
     let whole = trees.iter().all(|tree| tree.damages == 0);
@@ -274,7 +277,6 @@ fn walk(
 }
 
 fn check_content(store: &Store, findings: &mut Findings) -> Result<ContentReport, Error> {
-    cache_lookups(store);
     let stored = InspectedStore::new(store.view())?;
     let entries: u64 = store.slot().roots.iter().map(|(_, root)| root.entries).sum();
     let mut progress = Progress::new("comparing the trees", ProgressUnit::Things("entries"), entries);

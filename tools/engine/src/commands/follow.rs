@@ -20,7 +20,7 @@ use cairn_core::state::FatalError;
 use cairn_core::{EntryId, LogIndex, Term};
 use cairn_engine::Error;
 use cairn_engine::embedded::check_embedded_log;
-use cairn_engine::inspect::{self, Store};
+use cairn_engine::inspect::{self, CachedReads, Store};
 use cairn_engine::wal::{LogBase, LogInspector, LogPart};
 use cairn_mvcc::{InspectedStore, OpError, SCHEMA};
 
@@ -39,9 +39,9 @@ const CACHE_BYTES_MAX: usize = 512 << 20;
 const CACHE_BYTES_BESIDE_MEMBER_MAX: usize = 32 << 20;
 
 /// Prepares a store for a walk that looks up a record for each key.
-pub(super) fn cache_lookups(store: &Store) {
+pub(super) fn cache_reads(store: &Store, reads: CachedReads) {
     let is_beside_member = store.path().parent().is_some_and(copy::is_running);
-    store.cache_lookups(if is_beside_member { CACHE_BYTES_BESIDE_MEMBER_MAX } else { CACHE_BYTES_MAX });
+    store.cache_reads(reads, if is_beside_member { CACHE_BYTES_BESIDE_MEMBER_MAX } else { CACHE_BYTES_MAX });
 }
 
 /// Why a step ended early.
@@ -221,7 +221,7 @@ impl MemberContents {
     fn switch_to(&mut self, copy: PrivateCopy) -> Outcome<&Store> {
         self.opened = None;
         let (store, part) = copy.fill(&self.paths, self.with_log)?;
-        store.cache_lookups(CACHE_BYTES_BESIDE_MEMBER_MAX);
+        store.cache_reads(CachedReads::Lookups, CACHE_BYTES_BESIDE_MEMBER_MAX);
         let stored = match part {
             Some(part) => self.apply(&store, part)?,
             None => InspectedStore::new(store.view())?,
@@ -265,7 +265,7 @@ impl MemberContents {
 
     fn open_newest(&mut self) -> Result<OpenStore, StepError> {
         let store = Store::open(&self.paths.vfs, &self.paths.store, SCHEMA)?;
-        cache_lookups(&store);
+        cache_reads(&store, CachedReads::Lookups);
         if !self.with_log && skipped_index(&store).is_some() {
             eprintln!(
                 "engine: warning: the newest checkpoint is damaged, so this shows an older one: run engine check"
