@@ -31,12 +31,19 @@ use crate::outcome::{
 use crate::purge::{AppliedCompaction, Purger};
 use crate::revision::Revision;
 use crate::shared::SharedStore;
-use crate::store::StoreOwner;
 use crate::trees::{ATTACH, HIST, IDX, INDEX_COPIES, REV, REVISION_BYTES, SmallTree, damaged};
 use crate::write_memory::{CHANGE_BYTES, KEY_COPIES};
 
 /// A revision at or above every change.
 pub(crate) const NEWEST: Revision = Revision::new(i64::MAX, i64::MAX);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StoreOwner {
+    /// Its stores stay in format 2, so that the previous release can read them and their snapshots.
+    Member,
+    /// It needs no events and no hashes, and the index gets copies of its small values.
+    Database,
+}
 
 /// One engine transaction for several requests. It changes nothing if it is dropped without [`commit`](Batch::commit).
 pub struct Batch<'s> {

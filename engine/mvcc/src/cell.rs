@@ -11,7 +11,6 @@
 //!           4. each write replaces the copy or drops it, so no cell keeps a value that was overwritten or deleted.
 //! Never     reads another tree.
 
-use crate::kv::KvRef;
 use crate::revision::Revision;
 use crate::varint;
 
@@ -147,13 +146,6 @@ impl<'a> IndexCell<'a> {
             None
         };
         Some(IndexCell { newest, life, copy, more: flags & MORE != 0, older: rest })
-    }
-
-    /// Returns the newest pair, if the cell has a copy of its value.
-    #[inline]
-    pub(crate) fn copied_pair(&self, key: &'a [u8]) -> Option<KvRef<'a>> {
-        let LiveKey { create, version, lease, .. } = self.life?;
-        Some(KvRef { key, create, modified: self.newest.main, version, value: self.copy?, lease })
     }
 
     fn pasts(&self) -> Option<OlderRevisions<'a>> {

@@ -81,7 +81,7 @@ impl Reader {
     }
 
     pub(crate) fn snapshot(&self) -> ReaderView<'_> {
-        ReaderView::of_request(&self.shared, self.scheduler.as_deref())
+        self.shared.reader_view().for_request(&self.shared.counters, self.scheduler.as_deref())
     }
 
     fn meta(&self) -> Result<StoreMeta, OpError> {

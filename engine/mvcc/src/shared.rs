@@ -10,7 +10,7 @@ use cairn_engine::Db;
 use crate::counts::SharedCounts;
 use crate::hash_cache::HashCache;
 use crate::holds::RevisionHolds;
-use crate::index::DeadRanges;
+use crate::index::{DeadRanges, ReaderView};
 use crate::sweep::SharedSweep;
 
 #[derive(Clone)]
@@ -21,4 +21,11 @@ pub(crate) struct SharedStore {
     pub(crate) hashes: Arc<HashCache>,
     pub(crate) counters: Arc<SharedCounts>,
     pub(crate) sweep: Arc<SharedSweep>,
+}
+
+impl SharedStore {
+    #[inline]
+    pub(crate) fn reader_view(&self) -> ReaderView<'_> {
+        ReaderView::new(&self.db).with_dead_ranges(&self.dead_ranges)
+    }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use cairn_engine::{Db, Result};
 
-use crate::batch::Batch;
+use crate::batch::{Batch, StoreOwner};
 use crate::holds::RevisionHolds;
 use crate::index::DeadRanges;
 use crate::kv::is_mostly_key;
@@ -25,14 +25,6 @@ pub struct Store {
     shared: SharedStore,
     purger: Purger,
     owner: StoreOwner,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum StoreOwner {
-    /// Its stores stay in format 2, so that the previous release can read them and their snapshots.
-    Member,
-    /// It needs no events and no hashes, and the index gets copies of its small values.
-    Database,
 }
 
 impl Store {

@@ -142,14 +142,15 @@ impl StoreFiles {
         Ok(StoreFiles { wal, db, wal_dir, tree, kind, release_turn: Mutex::default(), _dir_lock: dir_lock })
     }
 
-    /// Returns true if `dir` has any part of a store, so that an open would create none.
+    /// Returns false if an open would create a store in `dir`, or finish creating one.
     pub fn exist(dir: &Path, kind: EmbeddedKind, vfs: &dyn Vfs) -> Result<bool> {
         let dir = &locate(vfs, dir, kind)?;
         if exists(vfs, &dir.join(FILE_NAME))? {
             return Ok(true);
         }
         refuse_unfinished_copy(vfs, dir)?;
-        Wal::exists(vfs, &dir.join(WAL_DIR))
+        let wal_dir = dir.join(WAL_DIR);
+        Ok(Wal::exists(vfs, &wal_dir)? && LogSurvey::read(vfs, &wal_dir)?.end.last_index > 0)
     }
 
     /// Opens the store in `dir` without writing to any file. Returns its newest checkpoint as a store whose commits stay

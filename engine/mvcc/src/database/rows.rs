@@ -9,7 +9,7 @@ use cairn_engine::{AppendKey, READS_TOGETHER, Result};
 
 use super::keys::Keys;
 use crate::cell::visible_copy;
-use crate::index::{ReaderView, cell_of, each_cell, resolve};
+use crate::index::{ReaderView, cell_of, copied_pair, each_cell, resolve};
 use crate::kv::KvRef;
 use crate::revision::Revision;
 use crate::shared::SharedStore;
@@ -49,7 +49,9 @@ impl<'a> Row<'a> {
     #[inline(always)]
     pub(super) fn pair(self) -> Result<KvRef<'a>> {
         match self {
-            Row::Copy { key, cell, .. } => Ok(cell_of(cell)?.copied_pair(key).expect("the cell has a copy")),
+            Row::Copy { key, cell, .. } => {
+                Ok(copied_pair(key, &cell_of(cell)?).expect("the cell has a copy"))
+            }
             Row::Record(kv) => Ok(*kv),
         }
     }
@@ -59,7 +61,7 @@ impl RowWalk<'_> {
     /// Calls `see` with each pair, until it returns false.
     #[inline]
     pub(super) fn run(self, mut see: impl FnMut(Row<'_>) -> Result<bool>) -> Result<()> {
-        let snapshot = &ReaderView::of_store(self.shared);
+        let snapshot = &self.shared.reader_view();
         let at = Revision::end_of(self.revision);
         let mut group = RecordGroup::new(self.expected);
         each_cell(

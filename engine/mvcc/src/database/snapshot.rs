@@ -17,7 +17,7 @@ use super::error::{DatabaseError, Result};
 use super::keys::Keys;
 use super::rows::RowWalk;
 use crate::holds::RevisionHold;
-use crate::index::{ReaderView, cell_of, count, each_key, find, missing_record, resolve};
+use crate::index::{ReaderView, cell_of, copied_pair, count, each_key, find, missing_record, resolve};
 use crate::kv::{KvRef, RevisionRecord};
 use crate::read::Reader;
 use crate::revision::Revision;
@@ -139,7 +139,7 @@ impl Snapshot {
     }
 
     fn trees(&self) -> ReaderView<'_> {
-        ReaderView::of_store(&self.reader.shared)
+        self.reader.shared.reader_view()
     }
 
     fn read<T>(&self, key: &[u8], copy: impl FnOnce(KvRef<'_>) -> T) -> Result<Option<T>> {
@@ -172,7 +172,7 @@ pub(super) fn read_pair<T>(
     let Some(cell) = view.lookup(&IDX, key)? else { return Ok(None) };
     let cell = cell_of(&cell)?;
     let revision = if cell.newest.main <= held.unwrap_or(revision_of_view(&view)) {
-        if let Some(pair) = cell.copied_pair(key) {
+        if let Some(pair) = copied_pair(key, &cell) {
             return Ok(Some(copy(pair)));
         }
         cell.life.map(|_| cell.newest)

@@ -23,11 +23,10 @@ pub(crate) use self::dead_ranges::DeadRanges;
 use crate::cell::{self, IndexCell, LiveKey, VisibleRevision};
 use crate::counts::{Counts, SharedCounts};
 use crate::hist;
-use crate::kv::{RevisionRecord, pair_of};
+use crate::kv::{KvRef, RevisionRecord, pair_of};
 use crate::ops::{KeyRange, RangeEnd};
 use crate::revision::Revision;
 use crate::scheduler::{ReadScheduler, SCANNED_PER_SLICE};
-use crate::shared::SharedStore;
 use crate::trees::{HIST, IDX, REV, SmallTree, damaged};
 
 /// A source through which the trees can be read.
@@ -134,18 +133,20 @@ impl<'a> ReaderView<'a> {
 
     /// Its walks share what they learn about deleted keys.
     #[inline]
-    pub(crate) fn of_store(shared: &'a SharedStore) -> Self {
-        let mut snapshot = ReaderView::new(&shared.db);
-        snapshot.dead_ranges = Some(&shared.dead_ranges);
-        snapshot
+    pub(crate) fn with_dead_ranges(mut self, dead_ranges: &'a DeadRanges) -> Self {
+        self.dead_ranges = Some(dead_ranges);
+        self
     }
 
-    /// Makes a snapshot for a request. Its lookups are counted, and a long read works in turns.
-    pub(crate) fn of_request(shared: &'a SharedStore, scheduler: Option<&'a dyn ReadScheduler>) -> Self {
-        let mut snapshot = ReaderView::of_store(shared);
-        snapshot.counters = Some(&shared.counters);
-        snapshot.scheduler = scheduler;
-        snapshot
+    /// Its lookups are counted, and a long read works in turns.
+    pub(crate) fn for_request(
+        mut self,
+        counters: &'a SharedCounts,
+        scheduler: Option<&'a dyn ReadScheduler>,
+    ) -> Self {
+        self.counters = Some(counters);
+        self.scheduler = scheduler;
+        self
     }
 
     /// Returns the number of keys, changes and records that were looked at.
@@ -255,6 +256,13 @@ pub(crate) struct KeyVersion {
 #[inline(always)]
 pub(crate) fn cell_of(bytes: &[u8]) -> Result<IndexCell<'_>> {
     IndexCell::decode(bytes).ok_or_else(|| damaged("idx", "cell of a key").into())
+}
+
+/// Returns the newest pair of a key, if its cell has a copy of the value.
+#[inline]
+pub(crate) fn copied_pair<'a>(key: &'a [u8], cell: &IndexCell<'a>) -> Option<KvRef<'a>> {
+    let LiveKey { create, version, lease, .. } = cell.life?;
+    Some(KvRef { key, create, modified: cell.newest.main, version, value: cell.copy?, lease })
 }
 
 pub(crate) fn record_at<T: TreeSource>(trees: &T, revision: Revision) -> Result<RevisionRecord> {

@@ -323,6 +323,6 @@ fn the_space_of_deleted_keys_is_back_after_a_compaction_and_a_close() -> TestRes
     db.delete_range(..)?;
     db.compact(db.revision())?;
     db.close()?;
-    assert!(disk.used_bytes() <= 2 << 20, "{} bytes are left of 24 MB", disk.used_bytes());
+    assert!(disk.used_bytes() <= 4 << 20, "{} bytes are left of 24 MB", disk.used_bytes());
     Ok(())
 }

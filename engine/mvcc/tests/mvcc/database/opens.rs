@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use cairn_mvcc::{Database, DatabaseError, Error};
+use cairn_engine::embedded::{EmbeddedKind, StoreFiles};
+use cairn_mvcc::{Database, DatabaseError, Error, SCHEMA};
 
 use super::{TestResult, all};
 
@@ -26,6 +27,19 @@ fn a_mistyped_path_is_an_error_and_stays_missing() -> TestResult {
     drop(Database::open(&root)?);
     assert_eq!(Database::open_read_only(&root)?.revision(), 1);
     assert_eq!(Database::open_existing(&root)?.put("k", "v")?, 2);
+    Ok(())
+}
+
+#[test]
+fn a_creation_that_has_broken_off_is_no_database_but_a_lost_tree_file_is_an_error() -> TestResult {
+    let dir = tempfile::tempdir()?;
+    let tree_file = dir.path().join("engine.db");
+    drop(StoreFiles::open(dir.path(), EmbeddedKind::Database, SCHEMA, Database::default_options())?);
+    fs::remove_file(&tree_file)?;
+    assert!(matches!(Database::open_existing(&dir), Err(DatabaseError::NotFound(_))));
+    Database::open(&dir)?.put("k", "v")?;
+    fs::remove_file(&tree_file)?;
+    assert!(matches!(Database::open_existing(&dir), Err(DatabaseError::Storage(_))));
     Ok(())
 }
 
