@@ -31,7 +31,7 @@ pub(crate) fn values<'v>(values: &'v [Option<Lent<'_>>]) -> impl Iterator<Item =
 /// Loads the directory of a leaf, or else its keys and the place where the wanted value probably is.
 #[inline]
 pub(crate) fn leaf(src: &impl PageSource, leaf: &LeafAt<'_>, key: u128) {
-    if leaf.prefetch_directory(key) {
+    if leaf.prefetch_directory(src, key) {
         return;
     }
     let bytes = usize::from(leaf.ptr.npages) * PAGE_BYTES;

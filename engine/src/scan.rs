@@ -10,7 +10,7 @@
 use crate::checkpoint::Checkpoint;
 use crate::error::Result;
 use crate::overlay::{Direction, MapCursor, MapSource, Overlay, WriteBatch};
-use crate::tree::{self, Bounds, ScanMode};
+use crate::tree::{self, Bounds, ScanMode, SeeEntry};
 use smallvec::SmallVec;
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -88,12 +88,7 @@ impl MemoryLayers<'_> {
     /// Shows the cells whose keys compare as `before` to a key of the tree, and the cell that replaces its entry. Returns
     /// whether the scan goes on, or `None` if the tree's entry comes next.
     #[inline(never)]
-    fn show_up_to(
-        &mut self,
-        key: &[u8],
-        before: Ordering,
-        see: &mut dyn FnMut(&[u8], &[u8]) -> Result<bool>,
-    ) -> Result<Option<bool>> {
+    fn show_up_to(&mut self, key: &[u8], before: Ordering, see: SeeEntry<'_>) -> Result<Option<bool>> {
         while let Some(order) = self.key().map(|new| new.cmp(key))
             && order != before.reverse()
         {
@@ -107,7 +102,7 @@ impl MemoryLayers<'_> {
 
     /// Shows the next cell unless it is a tombstone, and moves past it.
     #[inline]
-    fn show(&mut self, see: &mut dyn FnMut(&[u8], &[u8]) -> Result<bool>) -> Result<bool> {
+    fn show(&mut self, see: SeeEntry<'_>) -> Result<bool> {
         let cell = self.layers[self.first].head().expect("each layer has a cell left");
         if let Some(value) = cell.value
             && !see(cell.key, value)?

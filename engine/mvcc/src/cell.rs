@@ -89,14 +89,21 @@ pub(crate) fn is_live(cell: &[u8]) -> bool {
     cell.first().is_some_and(|flags| flags & LIVE != 0)
 }
 
-/// Returns the flags of a cell, its copy, and its other bytes.
+struct CellParts<'a> {
+    flags: u8,
+    copy: Option<&'a [u8]>,
+    rest: &'a [u8],
+}
+
 #[inline(always)]
-fn split_copy(cell: &[u8]) -> Option<(u8, Option<&[u8]>, &[u8])> {
+fn split_copy(cell: &[u8]) -> Option<CellParts<'_>> {
     match cell {
-        [flags, rest @ ..] if flags & !(LIVE | MORE) == 0 => Some((*flags, None, rest)),
+        [flags, rest @ ..] if flags & !(LIVE | MORE) == 0 => {
+            Some(CellParts { flags: *flags, copy: None, rest })
+        }
         [flags, len, rest @ ..] if flags & !MORE == LIVE | COPY => {
             let (copy, rest) = rest.split_at_checked(usize::from(*len))?;
-            Some((*flags, Some(copy), rest))
+            Some(CellParts { flags: *flags, copy: Some(copy), rest })
         }
         _ => None,
     }
@@ -113,14 +120,14 @@ fn begin_cell(out: &mut Vec<u8>, flags: u8, copy: Option<&[u8]>) {
 /// else.
 #[inline(always)]
 pub(crate) fn visible_copy(cell: &[u8], main: i64) -> Option<&[u8]> {
-    let (_, copy, mut rest) = split_copy(cell)?;
+    let CellParts { copy, mut rest, .. } = split_copy(cell)?;
     let copy = copy?;
     (varint::take(&mut rest)? <= main as u64).then_some(copy)
 }
 
 /// Returns the same cell with another copy, or with none. Returns `None` if the cell is corrupt.
 pub(crate) fn with_copy(cell: &[u8], copy: Option<&[u8]>) -> Option<Vec<u8>> {
-    let (flags, _, rest) = split_copy(cell)?;
+    let CellParts { flags, rest, .. } = split_copy(cell)?;
     let mut out = Vec::new();
     begin_cell(&mut out, flags & !COPY, copy);
     out.extend_from_slice(rest);
@@ -131,7 +138,7 @@ impl<'a> IndexCell<'a> {
     /// Decodes a cell. Returns `None` if the bytes are not a cell. Older revisions are checked when they are read.
     #[inline(always)]
     pub(crate) fn decode(bytes: &'a [u8]) -> Option<IndexCell<'a>> {
-        let (flags, copy, mut rest) = split_copy(bytes)?;
+        let CellParts { flags, copy, mut rest } = split_copy(bytes)?;
         let newest = revision(varint::take(&mut rest)?, varint::take(&mut rest)?)?;
         let life = if flags & LIVE != 0 {
             let create = newest.main.checked_sub_unsigned(varint::take(&mut rest)?).filter(|&c| c > 0)?;

@@ -70,10 +70,15 @@ impl LeafAt<'_> {
         self.branch.leaves[self.index].directory.get()?.as_ref()
     }
 
-    /// Begins to load the key's entry in the directory. Returns false if the leaf has none.
+    /// Begins to load the key's entry in the directory, and where its value probably begins. Returns false if the leaf has
+    /// no directory.
     #[inline]
-    pub(crate) fn prefetch_directory(&self, key: u128) -> bool {
-        self.directory().map(|directory| directory.prefetch(key)).is_some()
+    pub(crate) fn prefetch_directory(&self, src: &impl PageSource, key: u128) -> bool {
+        let Some(directory) = self.directory() else { return false };
+        if let Some(start) = directory.prefetch(key) {
+            src.prefetch(self.ptr.page, start..start + 1);
+        }
+        true
     }
 
     /// Returns a guess at the share of its entries that come before the key, from 0 to 1.

@@ -76,12 +76,14 @@ impl LeafDirectory {
         self.page_crcs.get(page.checked_sub(1)?).copied()
     }
 
-    /// Begins to load the word that [`LeafDirectory::find`] reads first.
+    /// Begins to load the word that [`LeafDirectory::find`] reads first. Returns where in the leaf the value would be if
+    /// all values were equally long.
     #[inline]
-    pub(super) fn prefetch(&self, key: u128) {
-        if let Some(word) = packed(key, self.first_half).and_then(|key| self.words.get(self.guess(key))) {
-            prefetch(word);
-        }
+    pub(super) fn prefetch(&self, key: u128) -> Option<usize> {
+        let guess = self.guess(packed(key, self.first_half)?);
+        prefetch(self.words.get(guess)?);
+        let value_bytes = usize::from(self.edges[1] as u16).checked_sub(self.first_start)?;
+        Some(self.first_start + (value_bytes * guess) / self.words.len())
     }
 
     /// Returns the place of a key's value in the leaf.

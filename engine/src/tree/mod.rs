@@ -36,8 +36,8 @@ pub use merge::{delete_sorted, merge};
 pub use read::{ValueRef, get, weight};
 pub(crate) use read::{join_into, lookup, nth_entry};
 pub use relocate::{FileTail, RelocateResult, relocate};
-pub(crate) use scan::scan;
 pub use scan::{Bounds, ScanMode};
+pub(crate) use scan::{SeeEntry, scan};
 pub use scrub::{ScrubRange, ScrubResult, scrub};
 pub use verify::{Extent, ExtentKind, TreeStats, Visitor, survey, verify};
 

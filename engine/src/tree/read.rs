@@ -437,13 +437,17 @@ impl<B: Deref<Target = [u8]>> Node<B> {
         Some(head.checked_sub(low)? as f32 / width as f32)
     }
 
-    /// Begins to load the entries around a guess, keys and values together. Returns the first and the last of them.
+    /// Begins to load the entries around a guess, keys and values together, or their pointers.
+    /// Returns the first and the last of them.
     #[inline]
     fn approach(&self, guess: f32) -> [usize; 2] {
         let last = self.count() - 1;
         let middle = last.min((guess * self.count() as f32) as usize);
         let edges = [middle.saturating_sub(GUESS_RADIUS), last.min(middle + GUESS_RADIUS)];
-        if let Some(leaf) = self.layout.plain_leaf(self.extent.bytes())
+        if self.level() > 0 {
+            let [low, high] = edges.map(|index| self.layout.child_at(index));
+            prefetch(self.extent.bytes().get(low..high).unwrap_or_default());
+        } else if let Some(leaf) = self.layout.plain_leaf(self.extent.bytes())
             && let [Some(low), Some(high)] = edges.map(|index| leaf.spans(index))
         {
             for (part, cells) in [leaf.keys, leaf.values].into_iter().enumerate() {

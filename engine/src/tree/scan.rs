@@ -63,6 +63,9 @@ fn in_order(indexes: Range<usize>, is_backward: bool) -> impl Iterator<Item = us
     indexes.map(move |index| if is_backward { mirror - 1 - index } else { index })
 }
 
+/// Gets a key and its value, and returns whether the scan goes on.
+pub(crate) type SeeEntry<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<bool>;
+
 /// Gets a leaf, and the indexes of its entries within the bounds.
 type SeeLeaf<'a> = &'a mut dyn FnMut(&Node<&[u8]>, Range<usize>) -> Result<bool>;
 
@@ -196,7 +199,7 @@ fn show_any(
     ctx: &TreeContext,
     leaf: &Node<&[u8]>,
     indexes: impl Iterator<Item = usize>,
-    see: &mut dyn FnMut(&[u8], &[u8]) -> Result<bool>,
+    see: SeeEntry<'_>,
 ) -> Result<bool> {
     let mut key = Vec::new();
     for index in indexes {

@@ -15,7 +15,7 @@ type Model = BTreeMap<Vec<u8>, (Vec<u8>, i64)>;
 
 /// Some keys are too long for a short copy, and a few too long for a leaf.
 fn key(n: u64) -> Vec<u8> {
-    let padding = [1500, 40, 0][usize::from(n % 400 > 0) + usize::from(n % 20 > 0)];
+    let padding = [0, 40, 1500][usize::from(n.is_multiple_of(400)) + usize::from(n.is_multiple_of(20))];
     format!("key/{n:05}{}", "-".repeat(padding)).into()
 }
 
