@@ -15,6 +15,9 @@ use crate::page::{PageBuf, PageId};
 /// A longer extent is a blob, which only one key needs.
 const LEAF_PAGES_MAX: u32 = 8;
 
+/// Walks leave this part of the cache to lookups, which all need the same few branches.
+const LOOKUP_PART: usize = 8;
+
 /// Which reads add their nodes to the cache. All of them use it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CachedReads {
@@ -25,7 +28,8 @@ pub enum CachedReads {
 
 #[derive(Debug)]
 pub(crate) struct LookupCache {
-    pub(crate) reads: CachedReads,
+    /// The bytes that walks must leave free.
+    reserved_bytes: usize,
     extents: Mutex<CachedExtents>,
 }
 
@@ -37,8 +41,9 @@ struct CachedExtents {
 
 impl LookupCache {
     pub(crate) fn new(reads: CachedReads, bytes_max: usize) -> LookupCache {
+        let reserved_bytes = if reads == CachedReads::All { bytes_max / LOOKUP_PART } else { bytes_max };
         LookupCache {
-            reads,
+            reserved_bytes,
             extents: Mutex::new(CachedExtents { by_place: HashMap::new(), free_bytes: bytes_max }),
         }
     }
@@ -48,9 +53,10 @@ impl LookupCache {
     }
 
     /// Keeps an extent if there is room.
-    pub(crate) fn offer(&self, first: PageId, npages: u32, extent: &PageBuf) {
+    pub(crate) fn offer(&self, first: PageId, npages: u32, extent: &PageBuf, is_lookup: bool) {
+        let needed_bytes = extent.len() + if is_lookup { 0 } else { self.reserved_bytes };
         let mut cached = self.extents.lock();
-        if npages <= LEAF_PAGES_MAX && extent.len() <= cached.free_bytes {
+        if npages <= LEAF_PAGES_MAX && needed_bytes <= cached.free_bytes {
             cached.free_bytes -= extent.len();
             cached.by_place.insert((first, npages), extent.clone());
         }

@@ -19,7 +19,7 @@ use crate::error::{Corruption, Error, Result};
 use crate::io::mode::{self, FileVersion, PageRequest, ReadMode};
 use crate::io::window::ReadWindow;
 use crate::io::{MapView, VFile};
-use crate::lookup_cache::{CachedReads, LookupCache};
+use crate::lookup_cache::LookupCache;
 use crate::mutants::planted;
 use crate::page::{ExtentBytes, Lent, PAGE_BYTES, PageBuf, PageId, PageSource};
 use crate::recheck;
@@ -488,8 +488,8 @@ impl FileSource {
         let mut buf = vec![0; npages as usize * PAGE_BYTES];
         self.file.read(first, &mut buf)?;
         let extent = PageBuf::from(buf);
-        if let Some(cache) = cache.filter(|cache| is_lookup || cache.reads == CachedReads::All) {
-            cache.offer(first, npages, &extent);
+        if let Some(cache) = cache {
+            cache.offer(first, npages, &extent, is_lookup);
         }
         Ok(extent)
     }
