@@ -278,19 +278,20 @@ impl FileLock for ReaderLocks {}
 impl ReaderLocks {
     fn take(vfs: &dyn Vfs, dir: &Path) -> Result<ReaderLocks> {
         let mut held = Vec::new();
+        let mut first_failure = None;
         for path in [dir.to_owned(), dir.join(LOCK_NAME)] {
             match vfs.lock_shared(&path) {
                 Ok(lock) => held.push(lock),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
                     return Err(Error::Locked { file: path });
                 }
-                Err(error) if held.is_empty() && path != dir => {
-                    return Err(Error::io("lock", &path, None, error));
-                }
-                Err(_) => {}
+                Err(error) => first_failure = first_failure.or(Some(Error::io("lock", &path, None, error))),
             }
         }
-        Ok(ReaderLocks { _held: held })
+        match first_failure {
+            Some(failure) if held.is_empty() => Err(failure),
+            _ => Ok(ReaderLocks { _held: held }),
+        }
     }
 }
 
