@@ -201,7 +201,7 @@ impl StoreFiles {
         self.wal.release(self.db.log_floor())
     }
 
-    pub fn bad_entry(&self, index: u64) -> Error {
+    fn bad_entry(&self, index: u64) -> Error {
         Corruption::new(&self.wal_dir, format!("entry {index} of the log")).into()
     }
 
