@@ -256,7 +256,7 @@ impl InspectedStore {
     pub fn convert_cell(&self, key: &[u8], bytes: &[u8], is_wanted: bool) -> Result<Vec<u8>> {
         let cell = cell_of(bytes)?;
         let mut record = None;
-        let mut copy = cell.copy.filter(|_| is_wanted);
+        let mut copy = if is_wanted { cell.copy } else { None };
         let may_be_small =
             cell.life.is_some_and(|life| life.size as usize <= key.len() + SMALL_RECORD_BYTES_MAX);
         if is_wanted && copy.is_none() && may_be_small {

@@ -82,7 +82,10 @@ impl Entries {
                 Ok(!is_full)
             },
         )?;
-        let Some(last) = part.back().filter(|_| is_full) else { return Ok(()) };
+        if !is_full {
+            return Ok(());
+        }
+        let Some(last) = part.back() else { return Ok(()) };
         if is_backward {
             rest.end = Some(Bytes::copy_from_slice(last.key()));
         } else {

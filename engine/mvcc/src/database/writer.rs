@@ -199,7 +199,7 @@ pub(super) fn replay(store: &mut Store, entries: &[Entry], wal_dir: &Path) -> Re
     let Some(last) = entries.last() else { return Ok(()) };
     let mut batch = store.batch()?;
     for entry in entries {
-        let request = Request::decode(&entry.data).filter(|_| entry.kind == REQUEST);
+        let request = if entry.kind == REQUEST { Request::decode(&entry.data) } else { None };
         match request.map(|request| execute(&mut batch, &request)) {
             Some(Ok(_)) => {}
             Some(Err(DatabaseError::Storage(failure))) => return Err(failure),
