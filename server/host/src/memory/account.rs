@@ -8,7 +8,8 @@
 //! Owns      the rule for a reservation, and the order of the waiters.
 //! Holds     1. the reservations of one connection are granted in the order in which they were asked for;
 //!           2. all large reservations need the same headroom, so that smaller ones cannot starve a very large one. A
-//!              pool is therefore overdrawn by at most one of them, apart from [`Account::charge`].
+//!              pool is therefore overdrawn by at most one of them, apart from [`Account::charge`];
+//!           3. a waiter uses no CPU time while nothing is released, because only a release can let it proceed.
 //! Never     takes a lock for a reservation that need not wait.
 
 use super::budget::{MemoryBudget, MemoryPool, PoolUsage};
@@ -21,6 +22,7 @@ use std::{
         atomic::{
             AtomicU64, AtomicUsize,
             Ordering::{Relaxed, SeqCst},
+            fence,
         },
     },
     time::Duration,
@@ -32,7 +34,7 @@ const GROUP_TIMES_FREE: isize = 3;
 /// A larger reservation needs `LARGE_PART` of the pool as headroom. That keeps memory for small ones.
 const SMALL_BYTES: usize = 64 << 10;
 const LARGE_PART: usize = 8;
-/// A release wakes one connection, which may be unable to use the memory. So the others try again this often.
+/// A release wakes one connection, which may be unable to use the memory. So the others then try too, at most this often.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The shares of one connection, of its address and, for a call, of its user. Clones use the same shares.
@@ -206,12 +208,23 @@ impl Account {
         state.waits.fetch_add(1, Relaxed);
         let _waiting = [CountGuard::new(&state.waiting), CountGuard::new(&queue.waiting)];
         let _first = queue.first.lock().await;
-        while !self.allows(pool, needed) {
+        // With the order in `release`, either the check below sees a release, or that release sees this waiter.
+        fence(SeqCst);
+        loop {
+            // This counts the releases from now on, before it is polled.
+            let any_release = state.released_to_all.notified();
+            if self.allows(pool, needed) {
+                break;
+            }
             let _starved = (self.used(pool) == 0).then(|| CountGuard::new(&state.starved));
+            let retry = async {
+                sleep(RETRY_INTERVAL).await;
+                any_release.await;
+            };
             tokio::select! {
                 () = queue.released.notified() => {}
                 () = state.released.notified() => {}
-                () = sleep(RETRY_INTERVAL) => {}
+                () = retry => {}
             }
         }
         // There may be enough for the next connection too.
@@ -240,6 +253,7 @@ impl Account {
         queue.releases.fetch_add(1, Relaxed);
         if state.waiting.load(SeqCst) > 0 {
             state.released.notify_one();
+            state.released_to_all.notify_waiters();
             queue.released.notify_one();
         }
     }

@@ -73,7 +73,10 @@ pub(super) struct PoolState {
     pub waiting: AtomicUsize,
     /// Connections that wait although they hold nothing of the pool.
     pub starved: AtomicUsize,
+    /// Wakes one waiter at a release.
     pub released: Notify,
+    /// Wakes all waiters that have waited for their retry interval.
+    pub released_to_all: Notify,
     pub waits: AtomicU64,
     pub rejections: AtomicU64,
 }

@@ -3,7 +3,8 @@
 
 use super::*;
 use futures_util::FutureExt as _;
-use std::{iter, sync::Arc};
+use std::{cell::Cell, future::poll_fn, iter, pin::pin, sync::Arc, time::Duration};
+use tokio::time::timeout;
 
 const MIB: usize = 1 << 20;
 const POOL: MemoryPool = MemoryPool::Responses;
@@ -82,4 +83,26 @@ async fn a_connection_that_waits_with_nothing_makes_the_pool_contended_until_it_
     assert!(waiting.as_mut().now_or_never().is_none() && greedy.is_contended(POOL));
     drop(waiting);
     assert!(!greedy.is_contended(POOL) && !modest.has_waiters(POOL));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiter_sleeps_until_a_release_and_proceeds_even_if_that_wakes_another() {
+    const HOUR: Duration = Duration::from_secs(3600);
+    let budget = budget();
+    let (greedy, modest) = (Account::new(&budget, "a"), Account::new(&budget, "b"));
+    let _kept = greedy.charge(POOL, 128 * MIB);
+    let released = Account::new(&budget, "c").charge(POOL, 128 * MIB);
+    // This waiter is first in line, and stays over its share.
+    let mut hopeless = pin!(greedy.reserve(POOL, MIB));
+    assert!(hopeless.as_mut().now_or_never().is_none());
+    let polls = Cell::new(0);
+    let mut reservation = pin!(modest.reserve(POOL, MIB));
+    let mut counted = poll_fn(|context| {
+        polls.set(polls.get() + 1);
+        reservation.as_mut().poll(context)
+    });
+    assert!(timeout(HOUR, &mut counted).await.is_err());
+    assert_eq!(polls.get(), 3, "at its start, after one retry interval, and at the timeout");
+    drop(released);
+    assert!(counted.now_or_never().is_some());
 }
