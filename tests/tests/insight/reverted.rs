@@ -35,6 +35,12 @@ fn count(operator: &Operator, prefix: &str) -> usize {
     operator.ok(&["get", "--prefix", prefix, "--keys-only"]).matches(prefix).count()
 }
 
+/// Returns the term of the last entry of a stopped member.
+fn last_term(operator: &Operator, server: &Server) -> u64 {
+    let plan = operator.json(&["recover", &server.data_dir().display().to_string()]);
+    plan["survivors"][0]["term"].as_u64().unwrap_or_else(|| panic!("no term in {plan}"))
+}
+
 async fn expect_stop(operator: &Operator) {
     let newest = 1 + LATER_WRITES;
     let lists_later_writes = |report: &Value| {
@@ -93,6 +99,17 @@ async fn revert_majority(program: Program) -> Vec<Server> {
 async fn a_recovery_refuses_a_member_that_is_too_far_behind_to_compare() {
     let mut servers = revert_majority(Program::cairn().arg("--snapshot-catchup-entries=1")).await;
     let majority = Operator::of(&servers[..2]);
+    // On a busy machine, extra elections can give the intact member the later term, and so make it the newest.
+    let intact_term = last_term(&majority, &servers[2]);
+    loop {
+        write(&majority, "/later/", 1);
+        stop_all(&mut servers[..2]).await;
+        let term = last_term(&majority, &servers[0]);
+        start_all(&mut servers[..2]).await;
+        if term >= intact_term {
+            break;
+        }
+    }
     outrun_absent_member(&servers[..2]).await;
     stop_all(&mut servers[..2]).await;
     recover_with_a_loss(&majority, &servers, "m2 is too far behind").await;
