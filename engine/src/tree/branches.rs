@@ -14,11 +14,10 @@ use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 
 use super::TreeContext;
 use super::directory::LeafDirectory;
-use super::extent::check_page;
 use super::read::Node;
 use crate::error::Result;
 use crate::format::DecodeError;
-use crate::page::{ExtentBytes, Lent, NodePtr, PAGE_BYTES, PageSource, TreeRoot};
+use crate::page::{Lent, NodePtr, PageSource, TreeRoot};
 use crate::recheck::rechecking;
 use crate::schema::AppendKey;
 use crate::treefile::CallSource;
@@ -92,36 +91,6 @@ impl LeafAt<'_> {
         src.verified_bytes(self.ptr.page, self.directory()?.find(key)?)
     }
 
-    /// Returns the key's value after a check of its pages, if the directory knows its place and their checksums.
-    fn checked_value<'s>(
-        &self,
-        src: &CallSource<'s>,
-        ctx: &TreeContext,
-        key: u128,
-    ) -> Result<Option<&'s [u8]>> {
-        let Some(directory) = self.directory() else { return Ok(None) };
-        let Some(place) = directory.find(key).filter(|place| !place.is_empty()) else { return Ok(None) };
-        let NodePtr { page: first, npages, birth, .. } = *self.ptr;
-        let pages = place.start / PAGE_BYTES..place.end.div_ceil(PAGE_BYTES);
-        if !pages.clone().all(|page| directory.page_crc(page).is_some()) {
-            return Ok(None);
-        }
-        let (leaf, _) = <&[u8]>::fetch(src, first, npages.into(), false)?;
-        if pages.len() > 1 {
-            src.read_ahead(first.plus(pages.start as u64), pages.len() as u32);
-        }
-        for page in pages {
-            let id = first.plus(page as u64);
-            if !src.is_verified(id) {
-                src.probe(id, 1)?;
-                let stated = directory.page_crc(page).expect("each page has one");
-                check_page(ctx, first, birth, page, &leaf[page * PAGE_BYTES..][..PAGE_BYTES], stated)?;
-                src.set_verified(id);
-            }
-        }
-        Ok(Some(&leaf[place]))
-    }
-
     /// Looks for a key whose value is not [known](LeafAt::known_value). The source must lend.
     pub(crate) fn search<'s>(
         &self,
@@ -129,15 +98,10 @@ impl LeafAt<'_> {
         ctx: &TreeContext,
         key: &AppendKey,
     ) -> Result<Option<Lent<'s>>> {
-        if let Some(value) = self.checked_value(src, ctx, u128::from_be_bytes(*key))? {
-            return Ok(Some(Lent::Borrowed(value)));
-        }
-        // Beside a read from the disk, making the directory costs nothing.
-        let is_on_disk = || !src.is_verified(self.ptr.page) && src.read_ahead(self.ptr.page, 1);
         let CachedLeaf { reads, directory } = &self.branch.leaves[self.index];
         let is_due = directory.get().is_none()
             && self.directory_entries.load(Ordering::Relaxed) < DIRECTORY_ENTRIES_MAX
-            && (reads.fetch_add(1, Ordering::Relaxed) >= READS_BEFORE_DIRECTORY || is_on_disk());
+            && reads.fetch_add(1, Ordering::Relaxed) >= READS_BEFORE_DIRECTORY;
         if !is_due {
             return Node::<&[u8]>::open_as(src, ctx, self.ptr, 0, self.parent_birth)?
                 .into_value_of(src, ctx, key, None);

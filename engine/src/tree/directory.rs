@@ -1,17 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The places of the values in one leaf of an append tree, so that a read need not open and search that leaf.
 //!
-//! Owns      one word for each entry, with its key and the end of its value, and the checksums of the pages. So
-//!           a read from the disk needs only the page of its value.
-//! Holds     1. a directory is made from a leaf that has passed every check, once that leaf is read often or
-//!              from the disk;
+//! Owns      one word for each entry, with its key and the end of its value.
+//! Holds     1. a directory is made from a leaf that has passed every check, and only once that leaf is read often;
 //!           2. a key that it does not find may still exist: the caller then opens the leaf.
 //! Never     verifies the page of a value, or has a value that is a blob.
 
 use std::ops::Range;
 
 use super::read::Node;
-use crate::format::header::page_crc;
 use crate::io::prefetch;
 use crate::schema::AppendKey;
 
@@ -19,8 +16,6 @@ use crate::schema::AppendKey;
 /// the end of the value.
 const HALF_BITS: u32 = 24;
 const END_BITS: u32 = 16;
-/// A leaf of `rev` has this many pages. The values of further ones are read through the leaf until they are verified.
-const PAGES_MAX: usize = 8;
 
 pub(super) struct LeafDirectory {
     first_half: u64,
@@ -28,8 +23,6 @@ pub(super) struct LeafDirectory {
     /// The first and the last word, so that a guess loads none.
     edges: [u64; 2],
     words: Box<[u64]>,
-    /// Of the pages after the first.
-    page_crcs: Box<[u32; PAGES_MAX - 1]>,
 }
 
 impl LeafDirectory {
@@ -61,19 +54,7 @@ impl LeafDirectory {
             words.push(word_at(index)?);
         }
         let edges = [*words.first()?, *words.last()?];
-        let page_crcs = Box::new(std::array::from_fn(|index| page_crc(bytes, index + 1).unwrap_or(0)));
-        Some(LeafDirectory {
-            first_half,
-            first_start: layout.keys_end(),
-            edges,
-            words: words.into(),
-            page_crcs,
-        })
-    }
-
-    /// Returns the checksum that the leaf states for one of its pages.
-    pub(super) fn page_crc(&self, page: usize) -> Option<u32> {
-        self.page_crcs.get(page.checked_sub(1)?).copied()
+        Some(LeafDirectory { first_half, first_start: layout.keys_end(), edges, words: words.into() })
     }
 
     /// Begins to load the word that [`LeafDirectory::find`] reads first. Returns where in the leaf the value would be if

@@ -258,7 +258,12 @@ impl<B: Deref<Target = [u8]>> ExtentBuf<B> {
             }
             src.probe(id, 1)?;
         }
-        check_page(ctx, self.head.page, self.head.birth, page, bytes, stated)?;
+        let sum = crc::page(crc::salt(ctx.uuid, id, self.head.birth), bytes);
+        if sum != stated && !planted("tree-page-checksum-ignored") {
+            return Err(
+                self.fault(ctx, DecodeError::new("checksum of a page", at, stated.into(), sum.into()))
+            );
+        }
         if !self.is_copy {
             src.set_verified(id);
         }
@@ -279,23 +284,6 @@ impl<B: Deref<Target = [u8]>> ExtentBuf<B> {
     pub(super) fn bytes(&self) -> &[u8] {
         &self.buf
     }
-}
-
-/// Compares page number `page` of the extent at `first` with the checksum that its header page states.
-pub(super) fn check_page(
-    ctx: &TreeContext,
-    first: PageId,
-    birth: u64,
-    page: usize,
-    bytes: &[u8],
-    stated: u32,
-) -> Result<(), Error> {
-    let sum = crc::page(crc::salt(ctx.uuid, first.plus(page as u64), birth), bytes);
-    if sum != stated && !planted("tree-page-checksum-ignored") {
-        let fault = DecodeError::new("checksum of a page", page * PAGE_BYTES, stated.into(), sum.into());
-        return Err(ctx.corrupt(first, fault));
-    }
-    Ok(())
 }
 
 /// Walks the segments of a blob. Calls `each` with each extent and its content.
