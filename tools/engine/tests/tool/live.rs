@@ -2,12 +2,15 @@
 //! Looks at a store while a member writes it: no false damage, and not one byte changed.
 
 use std::path::Path;
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Barrier};
+use std::time::{Duration, Instant};
 
 use cairn_engine::{Growth, Options};
+use rustix::process::{Pid, Signal, kill_process};
 
-use crate::world::{World, engine, json, state_of};
+use crate::world::{Ran, World, engine, json, state_of};
 
 const LOOKS: usize = 50;
 /// This many checks may fail with `GIVEN_UP`. On a disk without delay a writer can be faster than any check.
@@ -147,6 +150,34 @@ fn fifty_looks_beside_a_writer_find_no_damage_and_change_no_byte() {
     assert!(checkpoints > LOOKS as u64, "{checkpoints}");
 }
 
+/// Runs a command in short slices until it has been overtaken. Between two slices, the writer makes enough checkpoints
+/// to reuse pages, however fast the command is.
+fn engine_in_slices(dir: &Path, args: &[&str], checkpoints: &AtomicU64) -> Ran {
+    const SLICE: Duration = Duration::from_millis(1);
+    const CHECKPOINTS_BETWEEN_SLICES: u64 = 8;
+    const WRITER_WAIT_MAX: Duration = Duration::from_secs(60);
+    let [out, err] = [(); 2].map(|()| tempfile::NamedTempFile::new().expect("a temporary file"));
+    let text_of = |file| std::fs::read_to_string(file).expect("it is text");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_engine"));
+    command.args(args).current_dir(dir);
+    command.stdout(out.reopen().expect("it opens")).stderr(err.reopen().expect("it opens"));
+    let mut child = command.spawn().expect("it runs");
+    let pid = Pid::from_child(&child);
+    while child.try_wait().expect("it is a child").is_none() && !text_of(&err).contains("private copy") {
+        kill_process(pid, Signal::STOP).expect("it is a child");
+        let goal = checkpoints.load(Ordering::Relaxed) + CHECKPOINTS_BETWEEN_SLICES;
+        let began = Instant::now();
+        while checkpoints.load(Ordering::Relaxed) < goal && began.elapsed() < WRITER_WAIT_MAX {
+            std::thread::sleep(SLICE);
+        }
+        kill_process(pid, Signal::CONT).expect("it is a child");
+        assert!(checkpoints.load(Ordering::Relaxed) >= goal, "the writer has stopped");
+        std::thread::sleep(SLICE);
+    }
+    let code = child.wait().expect("it is a child").code().expect("it ends by itself");
+    Ran { asked: args.join(" "), code, out: text_of(&out), err: text_of(&err) }
+}
+
 #[test]
 fn an_export_a_backup_and_a_check_complete_beside_a_writer_that_overtakes_them() {
     const OLD_KEYS: usize = 4_000;
@@ -165,10 +196,13 @@ fn an_export_a_backup_and_a_check_complete_beside_a_writer_that_overtakes_them()
     let copies = tempfile::tempdir().expect("a temporary directory");
     let made = |name: &str| copies.path().join(name).display().to_string();
     let stop = AtomicBool::new(false);
+    let checkpoints = AtomicU64::new(0);
     // Each command runs until the writer has overtaken it once.
     let overtaken = |args: &dyn Fn(usize) -> Vec<String>| {
-        let runs =
-            (0..ATTEMPTS_MAX).map(|n| engine(&dir, &args(n).iter().map(String::as_str).collect::<Vec<_>>()));
+        let run = |args: Vec<String>| {
+            engine_in_slices(&dir, &Vec::from_iter(args.iter().map(String::as_str)), &checkpoints)
+        };
+        let runs = (0..ATTEMPTS_MAX).map(args).map(run);
         runs.enumerate().find(|(_, ran)| ran.code != 0 || ran.err.contains("private copy"))
     };
     let (export, backup, check) = std::thread::scope(|scope| {
@@ -181,12 +215,14 @@ fn an_export_a_backup_and_a_check_complete_beside_a_writer_that_overtakes_them()
                 world.purge();
                 world.checkpoint();
                 world.wal.release(world.db.log_floor()).expect("releases");
+                checkpoints.fetch_add(1, Ordering::Relaxed);
             }
         });
         let export = overtaken(&|_| vec!["export".into(), "store".into()]);
         let backup = overtaken(&|n| vec!["backup".into(), "store".into(), made(&format!("backup-{n}"))]);
         // A check may still give up on a log that changes this fast.
-        let checks = (0..ATTEMPTS_MAX).map(|_| engine(&dir, &["check", "--deep", "--json", "store"]));
+        let args = ["check", "--deep", "--json", "store"];
+        let checks = (0..ATTEMPTS_MAX).map(|_| engine_in_slices(&dir, &args, &checkpoints));
         let check = checks.filter(|ran| ran.code != 2).find(|ran| ran.err.contains("private copy"));
         stop.store(true, Ordering::Release);
         (export, backup, check)
