@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The nodes that were read from a file without a map. A walk in key order looks up a record for each key, and would
-//! otherwise read its whole leaf each time.
+//! The nodes that lookups have read from a file without a map. Each lookup would otherwise read its whole path.
 //!
 //! Owns      the copies, which belong to one open file.
-//! Holds     a copy is verified at each use, just as bytes that come from the file are.
-//! Never     evicts: lookups are spread evenly, so the first leaves are as useful as any.
+//! Holds     1. a copy is verified at each use, just as bytes that come from the file are;
+//!           2. it begins again once it is full, so lookups in the order of their keys read each leaf about once.
+//! Never     keeps what a cursor or a check reads.
 
 use std::collections::HashMap;
 
@@ -15,50 +15,36 @@ use crate::page::{PageBuf, PageId};
 /// A longer extent is a blob, which only one key needs.
 const LEAF_PAGES_MAX: u32 = 8;
 
-/// Walks leave this part of the cache to lookups, which all need the same few branches.
-const LOOKUP_PART: usize = 8;
-
-/// Which reads add their nodes to the cache. All of them use it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum CachedReads {
-    Lookups,
-    /// For a caller that walks the trees several times.
-    All,
-}
-
 #[derive(Debug)]
 pub(crate) struct LookupCache {
-    /// The bytes that walks must leave free.
-    reserved_bytes: usize,
+    bytes_max: usize,
     extents: Mutex<CachedExtents>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct CachedExtents {
     by_place: HashMap<(PageId, u32), PageBuf>,
-    free_bytes: usize,
+    bytes: usize,
 }
 
 impl LookupCache {
-    pub(crate) fn new(reads: CachedReads, bytes_max: usize) -> LookupCache {
-        let reserved_bytes = if reads == CachedReads::All { bytes_max / LOOKUP_PART } else { bytes_max };
-        LookupCache {
-            reserved_bytes,
-            extents: Mutex::new(CachedExtents { by_place: HashMap::new(), free_bytes: bytes_max }),
-        }
+    pub(crate) fn new(bytes_max: usize) -> LookupCache {
+        LookupCache { bytes_max, extents: Mutex::default() }
     }
 
     pub(crate) fn get(&self, first: PageId, npages: u32) -> Option<PageBuf> {
         self.extents.lock().by_place.get(&(first, npages)).cloned()
     }
 
-    /// Keeps an extent if there is room.
-    pub(crate) fn offer(&self, first: PageId, npages: u32, extent: &PageBuf, is_lookup: bool) {
-        let needed_bytes = extent.len() + if is_lookup { 0 } else { self.reserved_bytes };
-        let mut cached = self.extents.lock();
-        if npages <= LEAF_PAGES_MAX && needed_bytes <= cached.free_bytes {
-            cached.free_bytes -= extent.len();
-            cached.by_place.insert((first, npages), extent.clone());
+    pub(crate) fn insert(&self, first: PageId, npages: u32, extent: &PageBuf) {
+        if npages > LEAF_PAGES_MAX {
+            return;
         }
+        let mut cached = self.extents.lock();
+        if cached.bytes + extent.len() > self.bytes_max {
+            *cached = CachedExtents::default();
+        }
+        cached.bytes += extent.len();
+        cached.by_place.insert((first, npages), extent.clone());
     }
 }

@@ -488,8 +488,8 @@ impl FileSource {
         let mut buf = vec![0; npages as usize * PAGE_BYTES];
         self.file.read(first, &mut buf)?;
         let extent = PageBuf::from(buf);
-        if let Some(cache) = cache {
-            cache.offer(first, npages, &extent, is_lookup);
+        if is_lookup && let Some(cache) = cache {
+            cache.insert(first, npages, &extent);
         }
         Ok(extent)
     }

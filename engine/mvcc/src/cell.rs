@@ -29,7 +29,7 @@ const COPY: u8 = 4;
 pub(crate) const COPY_BYTES_MAX: usize = 32;
 
 /// Facts about the newest revision of a live key.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct LiveKey {
     pub(crate) create: i64,
     pub(crate) version: i64,

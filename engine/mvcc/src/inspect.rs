@@ -7,6 +7,8 @@
 //!           2. purged data does not count as missing: nothing needs to exist below the compact revision.
 //! Never     writes, holds a revision, or knows where the view came from.
 
+use std::collections::HashSet;
+use std::hash::BuildHasher;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -18,6 +20,7 @@ use crate::index::small_scan;
 use crate::index::{self, KeyWalk, TreeSource, cell_of, entry_of, record_at, revision_of};
 use crate::kept::{self, ChangeSize, PurgeFilter};
 use crate::kv::{KvRef, RevisionRecord, pair_of};
+use crate::listing::{ListedPair, Listing};
 use crate::meta::StoreMeta;
 use crate::ops::KeyRange;
 use crate::outcome::check_revision;
@@ -67,6 +70,7 @@ pub struct ContentCheck {
 pub struct InspectedStore {
     view: View,
     meta: StoreMeta,
+    batch_bytes: usize,
 }
 
 impl InspectedStore {
@@ -76,7 +80,13 @@ impl InspectedStore {
     /// If the checkpoint's store metadata cannot be read.
     pub fn new(view: View) -> Result<InspectedStore> {
         let meta = StoreMeta::read(&view)?;
-        Ok(InspectedStore { view, meta })
+        Ok(InspectedStore { view, meta, batch_bytes: 0 })
+    }
+
+    /// Lets a listing sort its reads in this much memory. That pays where the file has no map.
+    #[must_use]
+    pub fn with_batch_bytes(self, batch_bytes: usize) -> InspectedStore {
+        InspectedStore { batch_bytes, ..self }
     }
 
     /// Returns the revision of the store.
@@ -112,7 +122,7 @@ impl InspectedStore {
     }
 
     /// Calls `each` with the pairs of `keys` at `revision`, in key order, until `each` returns `Break`. Zero or a
-    /// negative revision means the newest.
+    /// negative revision means the newest. Without values, the index alone answers for a key that has not changed since.
     ///
     /// # Errors
     /// As [`get`](InspectedStore::get).
@@ -120,16 +130,11 @@ impl InspectedStore {
         &self,
         keys: &KeyRange,
         revision: i64,
-        mut each: impl FnMut(KvRef<'_>) -> Result<ControlFlow<()>, E>,
+        with_values: bool,
+        each: impl FnMut(ListedPair<'_>) -> Result<ControlFlow<()>, E>,
     ) -> Result<(), E> {
-        let mut walk = KeyWalk::forward(&self.view, keys, self.end_of(revision)?);
-        while let Some((_, found)) = walk.next().map_err(OpError::from)? {
-            let record = record_at(&self.view, found.revision).map_err(OpError::from)?;
-            if each(pair_of(&record).map_err(OpError::from)?)?.is_break() {
-                break;
-            }
-        }
-        Ok(())
+        let walk = KeyWalk::forward(&self.view, keys, self.end_of(revision)?);
+        Listing::new(&self.view, with_values, self.batch_bytes).run(walk, each)
     }
 
     /// Calls `each` with the changes that make up the state at `revision`, in order: the newest change of each
@@ -146,6 +151,8 @@ impl InspectedStore {
         mut each: impl FnMut(StoredChange<'_>) -> Result<ControlFlow<()>, E>,
     ) -> Result<(), E> {
         let end = if revision > 0 { self.end_of(revision)? } else { Revision::default() };
+        // These are the changes that a compaction at that revision would keep.
+        let mut filter = PurgeFilter::new(&self.view, end.main, self.batch_bytes);
         self.changes(from, |change| {
             if change.revision > end && !history {
                 return Ok(ControlFlow::Break(()));
@@ -155,8 +162,7 @@ impl InspectedStore {
             } else if change.delete {
                 history && change.revision.main == end.main
             } else {
-                let found = index::find(&self.view, change.kv.key, end).map_err(OpError::from)?;
-                found.is_some_and(|found| found.revision == change.revision)
+                filter.keeps(change.revision, false).map_err(OpError::from)?
             };
             if counts { each(change) } else { Ok(ControlFlow::Continue(())) }
         })
@@ -171,7 +177,7 @@ impl InspectedStore {
         &self,
         mut each: impl FnMut(StoredChange<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
-        let mut filter = PurgeFilter::new(&self.view, self.meta.compact).map_err(OpError::from)?;
+        let mut filter = PurgeFilter::new(&self.view, self.meta.compact, self.batch_bytes);
         self.changes(Revision::default(), |change| {
             if filter.keeps(change.revision, change.delete).map_err(OpError::from)? {
                 each(change)?;
@@ -267,7 +273,8 @@ impl InspectedStore {
     }
 
     /// Checks the trees against each other: records against history, index against records, leases against the index,
-    /// and live bytes against their sum. Calls `found` for every contradiction, and `tick` for every entry.
+    /// and live bytes against their sum. Calls `found` for every contradiction, and `tick` for every entry. It reads
+    /// sound trees once, and keeps a hash for each live key and each attachment meanwhile.
     ///
     /// # Errors
     /// Errors of the trees: an unreadable page ends the check.
@@ -276,10 +283,17 @@ impl InspectedStore {
         tick: &mut dyn FnMut() -> Result<()>,
         found: &mut dyn FnMut(Corruption),
     ) -> Result<ContentCheck> {
-        let mut check = ContentChecker { stored: self, tick, found, done: ContentCheck::default() };
-        check.records()?;
+        let mut check = ContentChecker {
+            stored: self,
+            tick,
+            found,
+            done: ContentCheck::default(),
+            unconfirmed: Claims::default(),
+        };
         check.index()?;
+        check.records()?;
         check.attachments()?;
+        check.unconfirmed_cells()?;
         Ok(check.done)
     }
 }
@@ -307,13 +321,40 @@ struct ContentChecker<'c> {
     tick: &'c mut dyn FnMut() -> Result<()>,
     found: &'c mut dyn FnMut(Corruption),
     done: ContentCheck,
+    unconfirmed: Claims,
+}
+
+/// What a cell of the index says about another tree.
+#[derive(Hash)]
+enum Claim<'a> {
+    Record { revision: Revision, key: &'a [u8], life: LiveKey, copy: Option<&'a [u8]> },
+    Attachment { lease: i64, key: &'a [u8] },
+}
+
+/// The hashes of claims. The trees have different orders, so a lookup for each claim would read them many times over.
+#[derive(Default)]
+struct Claims(HashSet<u64>);
+
+impl Claims {
+    fn insert(&mut self, claim: Claim<'_>) {
+        self.0.insert(self.0.hasher().hash_one(claim));
+    }
+
+    /// Returns true if the claim was there.
+    fn remove(&mut self, claim: Claim<'_>) -> bool {
+        self.0.remove(&self.0.hasher().hash_one(claim))
+    }
+}
+
+fn life_of(kv: &KvRef<'_>, record_bytes: usize) -> LiveKey {
+    LiveKey { create: kv.create, version: kv.version, size: record_bytes as u64, lease: kv.lease }
 }
 
 impl ContentChecker<'_> {
     /// Compares records and history in parallel. Both are sorted by revision, and each change above the compact
     /// revision is in both.
     fn records(&mut self) -> Result<()> {
-        let InspectedStore { view, meta } = self.stored;
+        let InspectedStore { view, meta, .. } = self.stored;
         let mut history = view.cursor(&HIST);
         let mut entry = history.next()?.map(|(key, value)| (key.to_vec(), value.clone()));
         let mut records = view.cursor(&REV);
@@ -329,6 +370,11 @@ impl ContentChecker<'_> {
                 (self.found)(damaged("rev", format!("record of revision {revision}")));
                 continue;
             };
+            let life = life_of(&kv, value.len());
+            let claim = |copy| Claim::Record { revision, key: kv.key, life, copy };
+            if !self.unconfirmed.remove(claim(None)) && kv.value.len() <= COPY_BYTES_MAX {
+                self.unconfirmed.remove(claim(Some(kv.value)));
+            }
             if kv.modified != revision.main || revision.main > meta.revision {
                 let wrong = damaged("rev", format!("mod revision of the record of revision {revision}"));
                 (self.found)(wrong.mismatch(revision.main.min(meta.revision), kv.modified));
@@ -373,11 +419,10 @@ impl ContentChecker<'_> {
         Ok(history.next()?.map(|(key, value)| (key.to_vec(), value.clone())))
     }
 
-    /// Checks that each cell leads to the record of its newest revision, and agrees with it.
+    /// Counts the cells, and records their claims.
     fn index(&mut self) -> Result<()> {
-        let InspectedStore { view, meta } = self.stored;
+        let InspectedStore { view, meta, .. } = self.stored;
         let mut live_bytes = 0;
-        let mut attached = 0;
         let may_have_copies = view.get(&FEATURES, INDEX_COPIES)?.is_some();
         let mut cells = view.cursor(&IDX);
         while let Some((key, value)) = cells.next()? {
@@ -392,23 +437,12 @@ impl ContentChecker<'_> {
             };
             self.done.live_keys += 1;
             live_bytes += (life.size + REVISION_BYTES) as i64;
-            attached += u64::from(life.lease != 0);
-            let record = view.get(&REV, &cell.newest.to_key())?;
-            let size = record.as_ref().map_or(0, |record| record.len() as u64);
-            let record = record.and_then(RevisionRecord::new);
-            let in_record = record
-                .as_ref()
-                .and_then(RevisionRecord::kv)
-                .filter(|kv| kv.key == key)
-                .map(|kv| LiveKey { create: kv.create, version: kv.version, size, lease: kv.lease });
-            if in_record != Some(life) {
-                let what = format!("cell of key {} and revision {}", key.escape_ascii(), cell.newest);
-                let found =
-                    in_record.map_or("no such record".to_owned(), |in_record| format!("{in_record:?}"));
-                (self.found)(damaged("idx", what).mismatch(found, format_args!("{life:?}")));
+            self.unconfirmed.insert(Claim::Record { revision: cell.newest, key, life, copy: cell.copy });
+            if life.lease != 0 {
+                self.done.attachments += 1;
+                self.unconfirmed.insert(Claim::Attachment { lease: life.lease, key });
             }
-            let value = record.as_ref().and_then(RevisionRecord::kv).map(|kv| kv.value);
-            if cell.copy.is_some() && (cell.copy != value || !may_have_copies) {
+            if cell.copy.is_some() && !may_have_copies {
                 (self.found)(damaged("idx", format!("copy of the value of key {}", key.escape_ascii())));
             }
         }
@@ -416,12 +450,41 @@ impl ContentChecker<'_> {
             let wrong = damaged("idx", "live bytes that the checkpoint states against their sum");
             (self.found)(wrong.mismatch(live_bytes, meta.live_bytes));
         }
-        self.done.attachments = attached;
         Ok(())
     }
 
-    /// Checks that each attachment belongs to a live key with this lease. [`index`](Check::index) has counted those
-    /// keys.
+    /// Reports how each cell that no record has confirmed differs from its record.
+    fn unconfirmed_cells(&mut self) -> Result<()> {
+        let view = &self.stored.view;
+        let mut cells = view.cursor(&IDX);
+        while !self.unconfirmed.0.is_empty()
+            && let Some((key, value)) = cells.next()?
+        {
+            // `index` has reported a cell that cannot be decoded.
+            let Ok(cell) = cell_of(value) else { continue };
+            let Some(life) = cell.life else { continue };
+            if !self.unconfirmed.remove(Claim::Record { revision: cell.newest, key, life, copy: cell.copy }) {
+                continue;
+            }
+            let record = view.get(&REV, &cell.newest.to_key())?;
+            let record_bytes = record.as_ref().map_or(0, |record| record.len());
+            let record = record.and_then(RevisionRecord::new);
+            let kv = record.as_ref().and_then(RevisionRecord::kv).filter(|kv| kv.key == key);
+            let in_record = kv.map(|kv| life_of(&kv, record_bytes));
+            let damage = if in_record == Some(life) {
+                damaged("idx", format!("copy of the value of key {}", key.escape_ascii()))
+            } else {
+                let what = format!("cell of key {} and revision {}", key.escape_ascii(), cell.newest);
+                let found =
+                    in_record.map_or("no such record".to_owned(), |in_record| format!("{in_record:?}"));
+                damaged("idx", what).mismatch(found, format_args!("{life:?}"))
+            };
+            (self.found)(damage);
+        }
+        Ok(())
+    }
+
+    /// Checks that each attachment belongs to a live key with this lease. `index` has counted those keys.
     fn attachments(&mut self) -> Result<()> {
         let view = &self.stored.view;
         let mut cursor = view.cursor(&ATTACH);
@@ -430,11 +493,11 @@ impl ContentChecker<'_> {
             (self.tick)()?;
             let (lease, key) = attachment.split_first_chunk::<8>().unwrap_or((&[0; 8], attachment));
             let lease = i64::from_be_bytes(*lease);
-            let cell = view.get(&IDX, key)?;
-            let life = cell.as_deref().and_then(|cell| cell_of(cell).ok()).and_then(|cell| cell.life);
-            if life.is_some_and(|life| life.lease == lease) {
+            if self.unconfirmed.remove(Claim::Attachment { lease, key }) {
                 good += 1;
             } else {
+                let cell = view.get(&IDX, key)?;
+                let life = cell.as_deref().and_then(|cell| cell_of(cell).ok()).and_then(|cell| cell.life);
                 let what = format!("key {} attached to lease {lease:016x}", key.escape_ascii());
                 let found =
                     life.map_or("no such key".to_owned(), |life| format!("lease {:016x}", life.lease));

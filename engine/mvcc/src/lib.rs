@@ -45,6 +45,7 @@ mod inspect;
 mod kept;
 mod keyset;
 mod kv;
+mod listing;
 mod load;
 mod meta;
 mod metering;
@@ -100,6 +101,7 @@ pub use {
     keyset::KeySet,
     kv::KvRef,
     kv::is_mostly_key,
+    listing::ListedPair,
     load::{LoadError, Loader},
     meters::{AdmitExcess, Excess, Meter, Meters, PrefixUsage},
     ops::{

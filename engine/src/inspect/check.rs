@@ -17,7 +17,7 @@ use crate::page::PageId;
 use crate::recover::previous;
 use crate::schema::TreeDef;
 use crate::space;
-use crate::tree::{self, Extent, TreeStats};
+use crate::tree::{self, Extent, SoundExtents, TreeStats};
 
 /// At most this many findings are kept. All are counted.
 const FINDINGS_MAX: usize = 1000;
@@ -36,6 +36,8 @@ pub struct Findings {
     pub damage: Vec<(Error, Option<HiddenKeys>)>,
     /// The number of all findings, including those not kept.
     pub count: u64,
+    /// If it is set, a check records what it finds sound, and skips what the checks of other checkpoints have recorded.
+    pub sound_extents: Option<SoundExtents>,
 }
 
 impl Findings {
@@ -196,6 +198,10 @@ impl tree::Visitor for CheckVisitor<'_> {
         let keys = HiddenKeys { low: low.to_vec(), high: high.map(<[u8]>::to_vec) };
         self.findings.add(error, Some(keys));
         Ok(())
+    }
+
+    fn sound_extents(&mut self) -> Option<&mut SoundExtents> {
+        self.findings.sound_extents.as_mut()
     }
 }
 

@@ -17,7 +17,6 @@ mod page;
 pub(crate) mod salvage;
 mod scrub;
 
-pub use crate::lookup_cache::CachedReads;
 pub use check::{Findings, HiddenKeys};
 pub use copy::CheckpointCopy;
 pub use page::{ExtentInfo, PageRole};
@@ -247,9 +246,9 @@ impl Store {
         &schema[..last.map_or(0, |last| last + 1)]
     }
 
-    /// Keeps up to `bytes_max` of the nodes that these reads need from now on. Only the first call counts.
-    pub fn cache_reads(&self, reads: CachedReads, bytes_max: usize) {
-        self.file.lookup_cache.get_or_init(|| LookupCache::new(reads, bytes_max));
+    /// Keeps up to `bytes_max` of the nodes that lookups read from now on. Only the first call counts.
+    pub fn cache_lookups(&self, bytes_max: usize) {
+        self.file.lookup_cache.get_or_init(|| LookupCache::new(bytes_max));
     }
 
     /// Returns the checkpoint as a normal view.

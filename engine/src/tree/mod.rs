@@ -39,7 +39,7 @@ pub use relocate::{FileTail, RelocateResult, relocate};
 pub use scan::{Bounds, ScanMode};
 pub(crate) use scan::{SeeEntry, scan};
 pub use scrub::{ScrubRange, ScrubResult, scrub};
-pub use verify::{Extent, ExtentKind, TreeStats, Visitor, survey, verify};
+pub use verify::{Extent, ExtentKind, SoundExtents, TreeStats, Visitor, survey, verify};
 
 use crate::error::{Corruption, Error};
 use crate::format::DecodeError;

@@ -3,10 +3,13 @@
 //!
 //! Owns      the definition of a valid tree.
 //! Holds     1. the checksum of every page is computed, even if the source remembers that the page passed;
-//!           2. every extent is shown to the visitor once, so that it can be compared with the space map;
+//!           2. every extent is shown to the visitor once, so that it can be compared with the space map, unless the
+//!              visitor has it among the [`SoundExtents`] of another checkpoint;
 //!           3. corruption is reported with the range of keys that it hides, and the walk continues with the keys
 //!              outside it.
 //! Never     repairs.
+
+use std::collections::HashMap;
 
 use super::extent::{ExtentBuf, read_blob, walk_blob};
 use super::read::{Node, open_root};
@@ -15,7 +18,7 @@ use crate::error::Error;
 use crate::format::DecodeError;
 use crate::format::blob::BlobRef;
 use crate::format::node::ValueCell;
-use crate::page::{PageBuf, PageId, PageSource, TreeRoot};
+use crate::page::{NodePtr, PageBuf, PageId, PageSource, TreeRoot};
 
 /// The role of an extent in its tree.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -57,6 +60,24 @@ pub struct TreeStats {
     pub used: u64,
 }
 
+/// The subtrees and blobs that walks have found sound. The checkpoints of a file share most of them, so the walk of
+/// another checkpoint skips these. It then checks neither their bounds nor the counts in its root.
+#[derive(Default, Debug)]
+pub struct SoundExtents {
+    /// The checkpoint whose walk has read each.
+    seqs: HashMap<ExtentId, u64>,
+}
+
+/// What a pointer states about its target.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+struct ExtentId {
+    page: PageId,
+    birth: u64,
+    crc: u32,
+    /// The weight of a subtree, or the length of a blob.
+    size: u64,
+}
+
 /// Receives the findings of a walk.
 pub trait Visitor {
     /// Called for each extent whose pages are all whole.
@@ -71,6 +92,11 @@ pub trait Visitor {
     /// # Errors
     /// An error ends the walk.
     fn damage(&mut self, error: Error, low: &[u8], high: Option<&[u8]>) -> Result<(), Error>;
+
+    /// Returns the record that the walk uses and extends, if there is one.
+    fn sound_extents(&mut self) -> Option<&mut SoundExtents> {
+        None
+    }
 }
 
 /// A visitor that stops at the first corruption.
@@ -120,7 +146,16 @@ where
 {
     let src = UncachedSource(src);
     let stats = TreeStats::default();
-    let mut walk = VerifyWalk { src: &src, ctx, visitor, stats, last: None, damages: 0, ended: false };
+    let mut walk = VerifyWalk {
+        src: &src,
+        ctx,
+        visitor,
+        stats,
+        last: None,
+        damages: 0,
+        ended: false,
+        has_skipped: false,
+    };
     let (node, weight) = match open_root(&src, ctx, root) {
         Ok(None) => return Ok(walk.stats),
         Ok(Some((node, _))) => {
@@ -141,7 +176,7 @@ where
         ("entries of the root", root.entries, walk.stats.entries),
         ("bytes of the root", root.bytes, walk.stats.bytes),
     ] {
-        if walk.damages == 0 && expected != found {
+        if walk.damages == 0 && !walk.has_skipped && expected != found {
             let fault = node.extent().fault(ctx, DecodeError::new(what, 0, expected, found));
             walk.settle(Err(fault), &[], None)?;
         }
@@ -188,6 +223,8 @@ struct VerifyWalk<'w, S: ?Sized, V> {
     /// How often the visitor has seen corruption, and whether the visitor ended the walk.
     damages: u64,
     ended: bool,
+    /// The statistics lack some sound extents.
+    has_skipped: bool,
 }
 
 impl<S: PageSource + ?Sized, V: Visitor> VerifyWalk<'_, S, V> {
@@ -241,18 +278,46 @@ impl<S: PageSource + ?Sized, V: Visitor> VerifyWalk<'_, S, V> {
             }
             let low = if index == 0 { lower } else { &next };
             let high = if last { upper } else { Some(&separator[..]) };
-            let damages = self.damages;
-            let child = Node::open(self.src, self.ctx, &ptr, node.level() - 1, node.birth());
-            let weight = child.and_then(|child| self.node(&child, low, high));
-            let weight = self.settle(weight, low, high)?.unwrap_or(ptr.weight);
-            if damages == self.damages && weight != ptr.weight {
-                let fault = DecodeError::new("weight of a child", 0, ptr.weight, weight);
-                return Err(node.extent().fault(self.ctx, fault));
-            }
-            sum = sum.saturating_add(weight);
+            sum = sum.saturating_add(self.child(node, &ptr, low, high)?);
             next = separator;
         }
         Ok(sum)
+    }
+
+    /// Checks a child of a branch, and returns its weight.
+    fn child(&mut self, parent: &Node, ptr: &NodePtr, low: &[u8], high: Option<&[u8]>) -> Result<u64, Error> {
+        let id = ExtentId { page: ptr.page, birth: ptr.birth, crc: ptr.crc, size: ptr.weight };
+        if self.skip_if_sound(id) {
+            return Ok(ptr.weight);
+        }
+        let damages = self.damages;
+        let child = Node::open(self.src, self.ctx, ptr, parent.level() - 1, parent.birth());
+        let weight = child.and_then(|child| self.node(&child, low, high));
+        let weight = self.settle(weight, low, high)?.unwrap_or(ptr.weight);
+        if damages != self.damages {
+            return Ok(weight);
+        }
+        if weight != ptr.weight {
+            let fault = DecodeError::new("weight of a child", 0, ptr.weight, weight);
+            return Err(parent.extent().fault(self.ctx, fault));
+        }
+        self.record_sound(id);
+        Ok(weight)
+    }
+
+    /// Returns true if the walk of another checkpoint has found the extent sound. Within one checkpoint, a second
+    /// pointer to it is corruption, which the visitor must see.
+    fn skip_if_sound(&mut self, id: ExtentId) -> bool {
+        let seq = self.visitor.sound_extents().and_then(|sound| sound.seqs.get(&id));
+        let is_sound = seq.is_some_and(|seq| *seq != self.ctx.seq);
+        self.has_skipped |= is_sound;
+        is_sound
+    }
+
+    fn record_sound(&mut self, id: ExtentId) {
+        if let Some(sound) = self.visitor.sound_extents() {
+            sound.seqs.insert(id, self.ctx.seq);
+        }
     }
 
     fn leaf(&mut self, node: &Node, upper: Option<&[u8]>) -> Result<u64, Error> {
@@ -291,9 +356,15 @@ impl<S: PageSource + ?Sized, V: Visitor> VerifyWalk<'_, S, V> {
     }
 
     fn blob(&mut self, blob: &BlobRef, parent_birth: u64) -> Result<(), Error> {
+        let id = ExtentId { page: blob.page, birth: blob.birth, crc: blob.crc, size: blob.len.into() };
+        if self.skip_if_sound(id) {
+            return Ok(());
+        }
         let src = self.src;
         let ctx = self.ctx;
-        walk_blob(src, ctx, blob, parent_birth, |extent, _| self.extent(extent, ExtentKind::Blob))
+        walk_blob(src, ctx, blob, parent_birth, |extent, _| self.extent(extent, ExtentKind::Blob))?;
+        self.record_sound(id);
+        Ok(())
     }
 
     /// Checks all pages of an extent and shows it to the visitor.

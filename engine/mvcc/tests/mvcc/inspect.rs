@@ -8,8 +8,8 @@ use bytes::Bytes;
 use cairn_engine::sim::SplitMix;
 use cairn_engine::{CommitMeta, TreeKind};
 use cairn_mvcc::{
-    DeleteOp, InspectedStore, KeyRange, KvRef, OpError, PutOp, RangeEnd, RangeOp, Revision, SCHEMA,
-    StoredChange,
+    DeleteOp, InspectedStore, KeyRange, KvRef, ListedPair, OpError, PutOp, RangeEnd, RangeOp, Revision,
+    SCHEMA, StoredChange,
 };
 
 use crate::world::World;
@@ -39,14 +39,35 @@ fn contradictions(stored: &InspectedStore) -> Vec<String> {
 
 fn pairs(stored: &InspectedStore, keys: &KeyRange, revision: i64) -> Vec<Bytes> {
     let mut pairs = Vec::new();
-    let each = |kv: KvRef<'_>| {
-        let message = stored.get(kv.key, revision)?.expect("the walk has just seen it");
-        assert_eq!(KvRef::decode(&message), Some(kv));
-        pairs.push(message);
+    for with_values in [false, true] {
+        let mut messages = Vec::new();
+        let each = |listed: ListedPair<'_>| {
+            let message = stored.get(listed.kv.key, revision)?.expect("the walk has just seen it");
+            let kv = KvRef::decode(&message).expect("a pair");
+            let value = if with_values { listed.kv.value } else { kv.value };
+            assert_eq!((KvRef { value, ..listed.kv }, listed.value_bytes), (kv, kv.value.len()));
+            messages.push(message);
+            Ok::<_, OpError>(ControlFlow::Continue(()))
+        };
+        stored.keys(keys, revision, with_values, each).expect("reads");
+        assert!(!with_values || messages == pairs);
+        pairs = messages;
+    }
+    pairs
+}
+
+/// Returns the messages of the changes that make up the state at a revision, in key order.
+fn exported(stored: &InspectedStore, revision: i64) -> Vec<Bytes> {
+    let mut keys = Vec::new();
+    let each = |change: StoredChange<'_>| {
+        let message = stored.get(change.kv.key, revision)?.expect("the key exists");
+        assert_eq!(KvRef::decode(&message), Some(change.kv));
+        keys.push((change.kv.key.to_vec(), message));
         Ok::<_, OpError>(ControlFlow::Continue(()))
     };
-    stored.keys(keys, revision, each).expect("reads");
-    pairs
+    stored.changes_at(revision, false, Revision::default(), each).expect("reads");
+    keys.sort();
+    keys.into_iter().map(|(_, message)| message).collect()
 }
 
 #[test]
@@ -74,7 +95,8 @@ fn a_look_sees_what_a_reader_sees_and_trees_that_agree_amid_purges() {
             }
         }
         world.checkpoint();
-        let (stored, reader) = (world.stored(), world.reader());
+        let stored = world.stored().with_batch_bytes([0, 500, 5_000, 1 << 20][rng.index(4)]);
+        let reader = world.reader();
         let (revision, compact) = (stored.revision(), stored.compact_revision());
         assert_eq!(revision, reader.revision().expect("reads"));
         assert_eq!(stored.live_bytes(), reader.live_bytes().expect("reads"));
@@ -84,7 +106,10 @@ fn a_look_sees_what_a_reader_sees_and_trees_that_agree_amid_purges() {
             let op = RangeOp { revision: at, ..RangeOp::new(keys.clone()) };
             match reader.range(&op) {
                 Ok(response) => {
-                    assert_eq!(pairs(&stored, &keys, at), response.kvs, "seed {seed}, revision {at}")
+                    assert_eq!(pairs(&stored, &keys, at), response.kvs, "seed {seed}, revision {at}");
+                    let at = if at == 0 { revision } else { at };
+                    let all = pairs(&stored, &KeyRange::all(), at);
+                    assert_eq!(exported(&stored, at), all, "seed {seed}, revision {at}");
                 }
                 Err(OpError::Compacted) => {
                     assert!(matches!(stored.get(b"", at), Err(OpError::Compacted)), "seed {seed}");
@@ -180,9 +205,8 @@ fn trees_that_contradict_each_other_are_found() {
         ["record of revision 5.0"]
     );
     assert_eq!(
-        firsts(after(|txn| txn.put(&idx, b"key-001", Bytes::from_static(&[1, 2, 0, 0, 1, 31, 14, 0]), 0)))
-            [..1],
-        ["cell of key key-001 and revision 2.0"]
+        firsts(after(|txn| txn.put(&idx, b"key-001", Bytes::from_static(&[1, 2, 0, 0, 1, 31, 14, 0]), 0))),
+        ["live bytes that the checkpoint states against their sum", "cell of key key-001 and revision 2.0"]
     );
     assert_eq!(
         firsts(after(|txn| txn.put(&idx, b"key-001", Bytes::from_static(&[0xff]), 0)))[..1],

@@ -7,7 +7,8 @@
 //!           3. the exit code is 0 only if the files have all data of their member or embedded store.
 //! Never     repairs.
 
-use cairn_engine::inspect::{CachedReads, Findings, Store, with_store};
+use cairn_engine::inspect::{Findings, Store, with_store};
+use cairn_engine::tree::SoundExtents;
 use cairn_engine::wal::LogSurvey;
 use cairn_engine::{Corruption, DICTIONARIES, Error};
 use cairn_mvcc::{ContentCheck, InspectedStore, SCHEMA};
@@ -16,7 +17,7 @@ use serde::Serialize;
 
 use super::PAGE;
 use super::damage::{self, DamageReport};
-use super::follow::{MemberContents, cache_reads};
+use super::follow::MemberContents;
 use super::log::{self, LogReport};
 use crate::bytes::percent;
 use crate::cli;
@@ -186,16 +187,13 @@ fn examine_store(paths: &MemberPaths, deep: bool) -> Outcome<CheckReport> {
 }
 
 fn pass(store: &Store, deep: bool) -> Result<CheckReport, Error> {
-    let mut findings = Findings::default();
+    let mut findings = Findings { sound_extents: deep.then(SoundExtents::default), ..Findings::default() };
     store.check_head(&mut findings);
     let in_head = findings.damage.len();
     let used = store.used_runs()?;
     let start_rebuilds_map = used.is_none();
     let total = used.map_or(0, |runs| runs.iter().map(|(_, n)| n).sum::<u64>());
     let mut progress = Progress::new("checking", ProgressUnit::Bytes, total * PAGE);
-    if deep {
-        cache_reads(store, CachedReads::All);
-    }
     let (trees, extents) = walk(store, &mut findings, &mut progress)?;
     drop(progress);
     let whole = trees.iter().all(|tree| tree.damages == 0);
@@ -295,10 +293,12 @@ fn check_content(store: &Store, findings: &mut Findings) -> Result<ContentReport
 
 fn check_older(newest: &Store, seq: u64, findings: &mut Findings) -> Result<&'static str, Error> {
     let Some(store) = newest.before(seq)? else { return Ok("let go") };
-    let mut its = Findings::default();
+    let mut its = Findings { sound_extents: findings.sound_extents.take(), ..Findings::default() };
     let pages: u64 = store.file_pages();
     let mut progress = Progress::new("checking an older checkpoint", ProgressUnit::Bytes, pages * PAGE);
-    match walk(&store, &mut its, &mut progress) {
+    let walked = walk(&store, &mut its, &mut progress);
+    findings.sound_extents = its.sound_extents.take();
+    match walked {
         Ok(_) => {}
         // The member has reused its pages. That is no damage, because a start uses the newest checkpoint.
         Err(Error::Overtaken { .. }) => return Ok("let go"),

@@ -9,7 +9,7 @@
 use std::cell::Cell;
 use std::ops::ControlFlow;
 
-use cairn_mvcc::{InspectedStore, KvRef, Revision, StoredChange};
+use cairn_mvcc::{InspectedStore, ListedPair, Revision, StoredChange};
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
@@ -70,7 +70,8 @@ pub(crate) fn each_key(
     contents: &mut MemberContents,
     at: Option<i64>,
     prefix: &[u8],
-    mut each: impl FnMut(KvRef<'_>) -> Outcome<ControlFlow<()>>,
+    with_values: bool,
+    mut each: impl FnMut(ListedPair<'_>) -> Outcome<ControlFlow<()>>,
 ) -> Outcome<()> {
     let moved = Cell::new(0);
     let mut revision = at;
@@ -78,9 +79,9 @@ pub(crate) fn each_key(
     contents.follow(&moved, |stored: &InspectedStore| {
         let revision = *revision.get_or_insert(stored.revision());
         readable(stored, revision)?;
-        stored.keys::<StepError>(&range(prefix, from.clone()), revision, |kv| {
-            let flow = each(kv)?;
-            from = after(kv.key);
+        stored.keys::<StepError>(&range(prefix, from.clone()), revision, with_values, |listed| {
+            let flow = each(listed)?;
+            from = after(listed.kv.key);
             moved.set(moved.get() + 1);
             Ok(flow)
         })
@@ -124,16 +125,17 @@ fn keys(
     let mut lines = 0;
     let mut progress = None;
     if limited(args, lines).is_continue() {
-        let listed = each_key(contents, args.at, prefix, |kv| {
+        let listed = each_key(contents, args.at, prefix, args.values, |listed| {
+            let ListedPair { kv, value_bytes } = listed;
             if output.json {
-                output.json(&PairJson { kv, value: args.values })?;
+                output.json(&PairJson { listed, value: args.values })?;
             } else {
                 let mut cells = vec![
                     kv.modified.to_string(),
                     kv.create.to_string(),
                     kv.version.to_string(),
                     format_lease(kv.lease),
-                    (kv.key.len() + kv.value.len()).to_string(),
+                    (kv.key.len() + value_bytes).to_string(),
                     escaped(kv.key),
                 ];
                 cells.extend(args.values.then(|| format_value(kv.value)));
@@ -210,7 +212,7 @@ fn tree(
     // The prefixes of the last key, as places in `branches`.
     let mut open = vec![0];
     let mut progress = Progress::new("counting", ProgressUnit::Things("keys"), 0);
-    let counted = each_key(contents, args.at, prefix, |kv| {
+    let counted = each_key(contents, args.at, prefix, false, |ListedPair { kv, value_bytes }| {
         let ends: Vec<usize> =
             args.levels.ends(kv.key).into_iter().filter(|end| *end > prefix.len()).collect();
         let same =
@@ -228,7 +230,7 @@ fn tree(
         }
         for at in &open {
             branches[*at].keys += 1;
-            branches[*at].bytes += (kv.key.len() + kv.value.len()) as u64;
+            branches[*at].bytes += (kv.key.len() + value_bytes) as u64;
         }
         progress.tick(1);
         Ok(ControlFlow::Continue(()))

@@ -20,7 +20,7 @@ use cairn_core::state::FatalError;
 use cairn_core::{EntryId, LogIndex, Term};
 use cairn_engine::Error;
 use cairn_engine::embedded::check_embedded_log;
-use cairn_engine::inspect::{self, CachedReads, Store};
+use cairn_engine::inspect::{self, Store};
 use cairn_engine::wal::{LogBase, LogInspector, LogPart};
 use cairn_mvcc::{InspectedStore, OpError, SCHEMA};
 
@@ -34,15 +34,12 @@ use cairn_cli::progress::{Progress, ProgressUnit};
 
 /// The command fails if a step is overtaken this often without any progress.
 const IDLE_MAX: u32 = 20;
-const CACHE_BYTES_MAX: usize = 512 << 20;
+/// The memory for a batch of pairs or of revisions. The nodes of lookups get a `CACHE_PART` of that besides.
+pub(super) const BATCH_BYTES_MAX: usize = 512 << 20;
 /// The command may run in the container of the member, and share its memory limit.
-const CACHE_BYTES_BESIDE_MEMBER_MAX: usize = 32 << 20;
-
-/// Prepares a store for a walk that looks up a record for each key.
-pub(super) fn cache_reads(store: &Store, reads: CachedReads) {
-    let is_beside_member = store.path().parent().is_some_and(copy::is_running);
-    store.cache_reads(reads, if is_beside_member { CACHE_BYTES_BESIDE_MEMBER_MAX } else { CACHE_BYTES_MAX });
-}
+const BATCH_BYTES_BESIDE_MEMBER_MAX: usize = 32 << 20;
+/// A batch reads its leaves in order, so only the WAL's entries gain from a larger cache.
+const CACHE_PART: usize = 4;
 
 /// Why a step ended early.
 pub(crate) enum StepError {
@@ -221,11 +218,12 @@ impl MemberContents {
     fn switch_to(&mut self, copy: PrivateCopy) -> Outcome<&Store> {
         self.opened = None;
         let (store, part) = copy.fill(&self.paths, self.with_log)?;
-        store.cache_reads(CachedReads::Lookups, CACHE_BYTES_BESIDE_MEMBER_MAX);
+        store.cache_lookups(BATCH_BYTES_BESIDE_MEMBER_MAX / CACHE_PART);
         let stored = match part {
             Some(part) => self.apply(&store, part)?,
             None => InspectedStore::new(store.view())?,
         };
+        let stored = stored.with_batch_bytes(BATCH_BYTES_BESIDE_MEMBER_MAX);
         Ok(&self.opened.insert(OpenStore { store, stored }).store)
     }
 
@@ -265,7 +263,9 @@ impl MemberContents {
 
     fn open_newest(&mut self) -> Result<OpenStore, StepError> {
         let store = Store::open(&self.paths.vfs, &self.paths.store, SCHEMA)?;
-        cache_reads(&store, CachedReads::Lookups);
+        let is_beside_member = copy::is_running(&self.paths.store);
+        let batch_bytes = if is_beside_member { BATCH_BYTES_BESIDE_MEMBER_MAX } else { BATCH_BYTES_MAX };
+        store.cache_lookups(batch_bytes / CACHE_PART);
         if !self.with_log && skipped_index(&store).is_some() {
             eprintln!(
                 "engine: warning: the newest checkpoint is damaged, so this shows an older one: run engine check"
@@ -284,7 +284,7 @@ impl MemberContents {
             }
             other => other,
         })?;
-        Ok(OpenStore { store, stored })
+        Ok(OpenStore { store, stored: stored.with_batch_bytes(batch_bytes) })
     }
 
     /// Applies the whole WAL after the checkpoint `store` to it, in memory.

@@ -49,7 +49,7 @@ fn show(args: &cli::GetArgs, contents: &mut MemberContents, output: &mut Output)
     if args.raw {
         output.raw(kv.value)?;
     } else if output.json {
-        output.json(&PairJson { kv, value: true })?;
+        output.json(&PairJson { listed: kv.into(), value: true })?;
     } else {
         let mut facts = FactList::default();
         facts.add("key", escaped(kv.key));

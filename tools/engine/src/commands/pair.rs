@@ -2,7 +2,7 @@
 //! How keys, values and changes are printed, and how keys are typed.
 
 use bytes::Bytes;
-use cairn_mvcc::{KeyRange, KvRef, RangeEnd, StoredChange};
+use cairn_mvcc::{KeyRange, ListedPair, RangeEnd, StoredChange};
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
@@ -80,24 +80,25 @@ pub(crate) fn format_lease(lease: i64) -> String {
 
 /// A pair as JSON, with or without its value.
 pub(crate) struct PairJson<'p> {
-    pub kv: KvRef<'p>,
+    pub listed: ListedPair<'p>,
     pub value: bool,
 }
 
-fn pair<M: SerializeMap>(map: &mut M, kv: &KvRef<'_>, value: bool) -> Result<(), M::Error> {
+fn pair<M: SerializeMap>(map: &mut M, listed: ListedPair<'_>, value: bool) -> Result<(), M::Error> {
+    let ListedPair { kv, value_bytes } = listed;
     put(map, "key", kv.key)?;
     map.serialize_entry("create_revision", &kv.create)?;
     map.serialize_entry("mod_revision", &kv.modified)?;
     map.serialize_entry("version", &kv.version)?;
     map.serialize_entry("lease", &kv.lease)?;
-    map.serialize_entry("value_bytes", &kv.value.len())?;
+    map.serialize_entry("value_bytes", &value_bytes)?;
     if value { put(map, "value", kv.value) } else { Ok(()) }
 }
 
 impl Serialize for PairJson<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut map = serializer.serialize_map(None)?;
-        pair(&mut map, &self.kv, self.value)?;
+        pair(&mut map, self.listed, self.value)?;
         map.end()
     }
 }
@@ -117,7 +118,7 @@ impl Serialize for ChangeJson<'_> {
             put(&mut map, "key", self.change.kv.key)?;
         } else {
             map.serialize_entry("change", "put")?;
-            pair(&mut map, &self.change.kv, self.value)?;
+            pair(&mut map, self.change.kv.into(), self.value)?;
         }
         map.end()
     }

@@ -313,7 +313,7 @@ fn no_command_reads_a_store_of_small_pairs_many_times_over() {
     db.commit(&puts).expect("it commits");
     db.close().expect("it closes");
     let store_bytes = dir.path().join("engine.db").metadata().expect("it exists").len();
-    for command in ["dump", "stats", "export", "check --deep"] {
+    for command in ["dump", "dump --values", "stats", "export", "check --deep"] {
         // The kernel adds the bytes that a child has read to those of its parent.
         let script = format!(r#""$0" {command} "$1" >/dev/null && sed -n 's/^rchar: //p' /proc/$$/io"#);
         let mut shell = std::process::Command::new("sh");
@@ -326,6 +326,63 @@ fn no_command_reads_a_store_of_small_pairs_many_times_over() {
         println!("{command} reads {read_bytes} bytes of {store_bytes}");
         assert!(read_bytes <= 3 * store_bytes, "{command} reads {read_bytes} bytes of {store_bytes}");
     }
+}
+
+#[test]
+fn a_store_that_fits_no_cache_is_read_once_for_each_walk_or_batch() {
+    use cairn_engine::inspect::{Findings, Store};
+    use cairn_mvcc::{InspectedStore, KeyRange, OpError, Revision, SCHEMA};
+    use std::ops::ControlFlow::Continue;
+
+    let dir = tempfile::tempdir().expect("a directory");
+    let db = Database::open(&dir).expect("it opens");
+    let key = |n: u64| format!("{:016x}", n.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    for first in (0..20_000).step_by(100) {
+        let mut puts = Transaction::new();
+        for n in first..first + 100 {
+            puts.put(key(n), Vec::from_iter((1..5).flat_map(|part| key(n * 7 + part).into_bytes())));
+        }
+        db.commit(&puts).expect("it commits");
+    }
+    db.close().expect("it closes");
+    let store_bytes = dir.path().join("engine.db").metadata().expect("it exists").len();
+    let read_bytes = || -> u64 {
+        let counts = std::fs::read_to_string("/proc/thread-self/io").expect("Linux counts");
+        counts.split_whitespace().nth(1).and_then(|bytes| bytes.parse().ok()).expect("rchar is first")
+    };
+    let expect_reads = |what: &str, percent_max: u64, work: &mut dyn FnMut()| {
+        let before = read_bytes();
+        work();
+        let percent = 100 * (read_bytes() - before) / store_bytes;
+        println!("{what} reads {percent} % of {store_bytes} bytes");
+        assert!(percent <= percent_max, "{what} reads {percent} % of the store");
+    };
+    let store = Store::open(&crate::world::vfs(), dir.path(), SCHEMA).expect("it opens");
+    store.cache_lookups(64 << 10);
+    let stored = InspectedStore::new(store.view()).expect("it reads").with_batch_bytes(8 << 20);
+    let list = |with_values| {
+        stored.keys::<OpError>(&KeyRange::all(), 0, with_values, |_| Ok(Continue(()))).expect("it reads");
+    };
+    expect_reads("a list", 40, &mut || list(false));
+    expect_reads("a list with values, in two batches", 200, &mut || list(true));
+    expect_reads("an export", 100, &mut || {
+        let each = |_: cairn_mvcc::StoredChange<'_>| Ok::<_, OpError>(Continue(()));
+        stored.changes_at(stored.revision(), false, Revision::default(), each).expect("it reads");
+    });
+    expect_reads("a comparison of the trees", 100, &mut || {
+        stored.check(&mut || Ok(()), &mut |damage| panic!("{damage}")).expect("it reads");
+    });
+    let mut findings = Findings { sound_extents: Some(Default::default()), ..Findings::default() };
+    let mut walk = |store: &Store| {
+        for tree in store.schema() {
+            store.check_tree(tree, &mut findings, &mut |_| Ok(())).expect("it reads");
+        }
+    };
+    expect_reads("a walk", 100, &mut || walk(&store));
+    let seq = store.seqs_before().next().expect("a close leaves an older checkpoint");
+    let older = store.before(seq).expect("it reads").expect("nobody writes");
+    expect_reads("the walk of an older checkpoint", 5, &mut || walk(&older));
+    assert_eq!(findings.count, 0);
 }
 
 #[test]

@@ -48,7 +48,7 @@ pub(crate) struct World {
     applied: u64,
 }
 
-fn vfs() -> Arc<dyn Vfs> {
+pub(crate) fn vfs() -> Arc<dyn Vfs> {
     Arc::new(StdVfs)
 }
 
