@@ -3,7 +3,7 @@
 //!
 //! Owns      the order of the work, the stores' directories, and the samples.
 //! Holds     1. stores take turns with the same traces, and each round begins with a different one;
-//!           2. each round has new stores, except for the data sets that take long to load.
+//!           2. each round has new stores, except for the large data set, which takes long to load.
 //! Never     discards a sample.
 
 use std::fs::{self, File};
@@ -66,8 +66,8 @@ pub(crate) fn run(rivals: &[Entrant]) -> BenchResult<()> {
         contest.run_on_new_stores(Workload::ObjectsLoad, Workload::ObjectsRead)?;
     }
     contest.run_on_new_stores(Workload::QueueLoad, Workload::QueueNext)?;
-    contest.run_on_kept_stores(Workload::SmallLoad, Workload::SmallRead)?;
-    contest.run_on_kept_stores(Workload::EmptyLoad, Workload::EmptyRead)?;
+    contest.run_on_new_stores(Workload::SmallLoad, Workload::SmallRead)?;
+    contest.run_on_new_stores(Workload::EmptyLoad, Workload::EmptyRead)?;
     contest.run_large()?;
     contest.notes.insert(0, format!("{about}; {} s.", begin.elapsed().as_secs()));
     Report { settings, stores, samples: &contest.samples, notes: &contest.notes }.write(&out)
@@ -114,25 +114,6 @@ impl Contest<'_> {
             }
         }
         Ok(())
-    }
-
-    /// Loads each store once. The workloads only read.
-    fn run_on_kept_stores(&mut self, load: Workload, read: Workload) -> BenchResult<()> {
-        let Contest { settings, stores, .. } = *self;
-        let mut workloads = self.prepare(load.data_set())?;
-        if workloads.is_empty() {
-            return Ok(());
-        }
-        workloads.retain(|&workload| workload != load);
-        let warm_up = read.trace(settings, settings.rounds);
-        let mut workers = Vec::new();
-        for store in stores {
-            println!("{}: {}", load.name(), store.name);
-            workers.push(self.load_and_warm(store, load, &warm_up)?);
-        }
-        self.sample_in_turns(&workloads, &mut workers)?;
-        drop(workers);
-        stores.iter().try_for_each(|store| self.remove(store))
     }
 
     fn run_large(&mut self) -> BenchResult<()> {
