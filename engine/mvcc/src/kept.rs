@@ -3,7 +3,7 @@
 //!
 //! Owns      the test of a stored change, and a walk that gives the sizes of the kept ones.
 //! Holds     1. only the append trees are read, so the result is exact even while a writer changes keys and compacts;
-//!           2. at most [`SUPERSEDED_MAX`] revisions are in memory, unless the caller gives more.
+//!           2. at most [`SUPERSEDED_MAX`] revisions are in memory.
 //! Never     decompresses a pair for its size.
 
 use std::collections::BinaryHeap;
@@ -33,7 +33,7 @@ pub(crate) fn each_size<E: From<OpError>>(
     compact: i64,
     mut each: impl FnMut(ChangeSize) -> Result<(), E>,
 ) -> Result<(), E> {
-    let mut filter = PurgeFilter::new(view, compact, 0);
+    let mut filter = PurgeFilter::new(view, compact).map_err(OpError::from)?;
     let mut deletions = Deletions { history: view.cursor(&HIST), next: Some(Revision::default()) };
     let mut records = view.cursor(&REV).without_decoding();
     while let Some((key, stored)) = records.next().map_err(OpError::from)? {
@@ -93,32 +93,26 @@ impl Deletions {
 pub(crate) struct PurgeFilter<'s> {
     view: &'s View,
     compact: i64,
-    /// The next revisions that a change up to the compact revision has superseded, sorted. The first call reads them.
-    superseded: Option<Vec<Revision>>,
-    superseded_max: usize,
+    /// The next revisions that a change up to the compact revision has superseded, sorted.
+    superseded: Vec<Revision>,
 }
 
 impl PurgeFilter<'_> {
-    /// With `memory_bytes` for more than [`SUPERSEDED_MAX`] revisions, it reads the history less often.
-    pub(crate) fn new(view: &View, compact: i64, memory_bytes: usize) -> PurgeFilter<'_> {
-        let superseded_max = SUPERSEDED_MAX.max(memory_bytes / size_of::<Revision>());
-        PurgeFilter { view, compact, superseded: None, superseded_max }
+    pub(crate) fn new(view: &View, compact: i64) -> Result<PurgeFilter<'_>> {
+        Ok(PurgeFilter { view, compact, superseded: lowest_superseded(view, compact, Revision::default())? })
     }
 
     /// The revisions of the calls ascend.
     pub(crate) fn keeps(&mut self, at: Revision, is_tombstone: bool) -> Result<bool> {
-        let count_max = self.superseded_max;
-        self.superseded.take_if(|lowest| lowest.len() == count_max && lowest[count_max - 1] < at);
-        let superseded = match &mut self.superseded {
-            Some(lowest) => lowest,
-            none => none.insert(lowest_superseded(self.view, self.compact, at, count_max)?),
-        };
+        if self.superseded.len() == SUPERSEDED_MAX && self.superseded.last().is_some_and(|last| *last < at) {
+            self.superseded = lowest_superseded(self.view, self.compact, at)?;
+        }
         let is_old_tombstone = is_tombstone && at.main < self.compact;
-        Ok(!is_old_tombstone && superseded.binary_search(&at).is_err())
+        Ok(!is_old_tombstone && self.superseded.binary_search(&at).is_err())
     }
 }
 
-fn lowest_superseded(view: &View, compact: i64, from: Revision, count_max: usize) -> Result<Vec<Revision>> {
+fn lowest_superseded(view: &View, compact: i64, from: Revision) -> Result<Vec<Revision>> {
     let mut lowest = BinaryHeap::new();
     let mut cursor = view.cursor(&HIST);
     cursor.seek(&from.to_key());
@@ -128,7 +122,7 @@ fn lowest_superseded(view: &View, compact: i64, from: Revision, count_max: usize
             break;
         }
         lowest.extend(entry_of(revision, value)?.prev.filter(|prev| *prev >= from));
-        if lowest.len() > count_max {
+        if lowest.len() > SUPERSEDED_MAX {
             lowest.pop();
         }
     }

@@ -238,8 +238,13 @@ impl Account {
     }
 
     fn add(&self, pool: MemoryPool, bytes: usize) {
+        let was_starved = self.has_waiters(pool) && self.used(pool) == 0;
         for counter in self.counters(pool) {
             counter.fetch_add(bytes, Relaxed);
+        }
+        // Its waiter must stop counting as one that holds nothing.
+        if was_starved {
+            self.queue(pool).released.notify_one();
         }
     }
 

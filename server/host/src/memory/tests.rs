@@ -81,6 +81,10 @@ async fn a_connection_that_waits_with_nothing_makes_the_pool_contended_until_it_
     let _held = greedy.charge(POOL, 256 * MIB);
     let mut waiting = Box::pin(modest.reserve(POOL, MIB));
     assert!(waiting.as_mut().now_or_never().is_none() && greedy.is_contended(POOL));
+    let charged = modest.charge(POOL, 1);
+    assert!(waiting.as_mut().now_or_never().is_none() && !greedy.is_contended(POOL));
+    drop(charged);
+    assert!(waiting.as_mut().now_or_never().is_none() && greedy.is_contended(POOL));
     drop(waiting);
     assert!(!greedy.is_contended(POOL) && !modest.has_waiters(POOL));
 }
