@@ -443,7 +443,8 @@ impl<'s> Batch<'s> {
         };
         let has_key = delete || hist::repeats_key(kv.key, &stored.record);
         self.txn.append(&REV, at.to_key(), stored.record);
-        if at.main >= compact {
+        // Only this entry tells a purge or a backup that the record before it is superseded.
+        if at.main >= compact || prev.is_some() {
             let key = has_key.then_some(kv.key);
             let entry = hist::HistEntry { key, delete, prev, create, version };
             self.txn.append(&HIST, at.to_key(), entry.encode(at).into());

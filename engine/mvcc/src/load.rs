@@ -44,7 +44,7 @@ impl From<OpError> for LoadError {
 }
 
 impl Loader {
-    /// Begins to fill an empty store. At most one change of each key may have a revision up to `compact`.
+    /// Begins to fill an empty store. Of a key's changes up to `compact`, only the last one counts.
     ///
     /// # Errors
     /// If the store cannot be read.
