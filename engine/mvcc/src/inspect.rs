@@ -18,9 +18,9 @@ use cairn_engine::{Corruption, Cursor, FEATURES, Result, TreeDef, Value, View};
 use crate::cell::{self, COPY_BYTES_MAX, LiveKey};
 use crate::index::small_scan;
 use crate::index::{self, KeyWalk, TreeSource, cell_of, entry_of, record_at, revision_of};
-use crate::kept::{self, ChangeSize, PurgeFilter};
-use crate::kv::{KvRef, RevisionRecord, pair_of};
-use crate::listing::{ListedPair, Listing};
+use crate::kept::{self, ChangeSize, PurgeFilter, RevisionWindow};
+use crate::kv::{RevisionRecord, pair_of};
+use crate::listing::{ListOptions, ListedPair, Listing};
 use crate::meta::StoreMeta;
 use crate::ops::KeyRange;
 use crate::outcome::check_revision;
@@ -130,11 +130,11 @@ impl InspectedStore {
         &self,
         keys: &KeyRange,
         revision: i64,
-        with_values: bool,
+        options: ListOptions,
         each: impl FnMut(ListedPair<'_>) -> Result<ControlFlow<()>, E>,
     ) -> Result<(), E> {
         let walk = KeyWalk::forward(&self.view, keys, self.end_of(revision)?);
-        Listing::new(&self.view, with_values, self.batch_bytes).run(walk, each)
+        Listing::new(&self.view, options, self.batch_bytes).run(walk, each)
     }
 
     /// Calls `each` with the changes that make up the state at `revision`, in order: the newest change of each
@@ -151,8 +151,15 @@ impl InspectedStore {
         mut each: impl FnMut(StoredChange<'_>) -> Result<ControlFlow<()>, E>,
     ) -> Result<(), E> {
         let end = if revision > 0 { self.end_of(revision)? } else { Revision::default() };
-        // These are the changes that a compaction at that revision would keep.
-        let mut filter = PurgeFilter::new(&self.view, end.main, self.batch_bytes);
+        let mut visible = RevisionWindow::new(self.batch_bytes);
+        let all_keys = KeyRange::all();
+        let walk_index = |add: &mut dyn FnMut(Revision)| {
+            let mut walk = KeyWalk::forward(&self.view, &all_keys, end);
+            while let Some((_, found)) = walk.next()? {
+                add(found.revision);
+            }
+            Ok(())
+        };
         self.changes(from, |change| {
             if change.revision > end && !history {
                 return Ok(ControlFlow::Break(()));
@@ -162,7 +169,7 @@ impl InspectedStore {
             } else if change.delete {
                 history && change.revision.main == end.main
             } else {
-                filter.keeps(change.revision, false).map_err(OpError::from)?
+                visible.contains(change.revision, walk_index).map_err(OpError::from)?
             };
             if counts { each(change) } else { Ok(ControlFlow::Continue(())) }
         })
@@ -177,7 +184,7 @@ impl InspectedStore {
         &self,
         mut each: impl FnMut(StoredChange<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
-        let mut filter = PurgeFilter::new(&self.view, self.meta.compact, self.batch_bytes);
+        let mut filter = PurgeFilter::new(&self.view, self.meta.compact);
         self.changes(Revision::default(), |change| {
             if filter.keeps(change.revision, change.delete).map_err(OpError::from)? {
                 each(change)?;
@@ -346,10 +353,6 @@ impl Claims {
     }
 }
 
-fn life_of(kv: &KvRef<'_>, record_bytes: usize) -> LiveKey {
-    LiveKey { create: kv.create, version: kv.version, size: record_bytes as u64, lease: kv.lease }
-}
-
 impl ContentChecker<'_> {
     /// Compares records and history in parallel. Both are sorted by revision, and each change above the compact
     /// revision is in both.
@@ -370,7 +373,7 @@ impl ContentChecker<'_> {
                 (self.found)(damaged("rev", format!("record of revision {revision}")));
                 continue;
             };
-            let life = life_of(&kv, value.len());
+            let life = LiveKey::of(&kv, value.len());
             let claim = |copy| Claim::Record { revision, key: kv.key, life, copy };
             if !self.unconfirmed.remove(claim(None)) && kv.value.len() <= COPY_BYTES_MAX {
                 self.unconfirmed.remove(claim(Some(kv.value)));
@@ -470,7 +473,7 @@ impl ContentChecker<'_> {
             let record_bytes = record.as_ref().map_or(0, |record| record.len());
             let record = record.and_then(RevisionRecord::new);
             let kv = record.as_ref().and_then(RevisionRecord::kv).filter(|kv| kv.key == key);
-            let in_record = kv.map(|kv| life_of(&kv, record_bytes));
+            let in_record = kv.map(|kv| LiveKey::of(&kv, record_bytes));
             let damage = if in_record == Some(life) {
                 damaged("idx", format!("copy of the value of key {}", key.escape_ascii()))
             } else {

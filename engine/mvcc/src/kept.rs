@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The changes that a finished purge would keep, in a store whose purge may still be under way.
 //!
-//! Owns      the test of a stored change, and a walk that gives the sizes of the kept ones.
+//! Owns      the test of a stored change, the window of revisions that it needs, and a walk that gives the sizes of the kept ones.
 //! Holds     1. only the append trees are read, so the result is exact even while a writer changes keys and compacts;
-//!           2. at most [`SUPERSEDED_MAX`] revisions are in memory.
+//!           2. a bounded number of revisions is in memory.
 //! Never     decompresses a pair for its size.
 
 use std::collections::BinaryHeap;
@@ -16,7 +16,8 @@ use crate::outcome::OpError;
 use crate::revision::Revision;
 use crate::trees::{HIST, REV};
 
-const SUPERSEDED_MAX: usize = 500_000;
+/// A [`RevisionWindow`] has this many revisions, unless it is given memory for more.
+const WINDOW_REVISIONS_MIN: usize = 500_000;
 
 /// A change without its content.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -33,7 +34,7 @@ pub(crate) fn each_size<E: From<OpError>>(
     compact: i64,
     mut each: impl FnMut(ChangeSize) -> Result<(), E>,
 ) -> Result<(), E> {
-    let mut filter = PurgeFilter::new(view, compact).map_err(OpError::from)?;
+    let mut filter = PurgeFilter::new(view, compact);
     let mut deletions = Deletions { history: view.cursor(&HIST), next: Some(Revision::default()) };
     let mut records = view.cursor(&REV).without_decoding();
     while let Some((key, stored)) = records.next().map_err(OpError::from)? {
@@ -93,38 +94,90 @@ impl Deletions {
 pub(crate) struct PurgeFilter<'s> {
     view: &'s View,
     compact: i64,
-    /// The next revisions that a change up to the compact revision has superseded, sorted.
-    superseded: Vec<Revision>,
+    /// The revisions that a change up to the compact revision has superseded.
+    superseded: RevisionWindow,
 }
 
 impl PurgeFilter<'_> {
-    pub(crate) fn new(view: &View, compact: i64) -> Result<PurgeFilter<'_>> {
-        Ok(PurgeFilter { view, compact, superseded: lowest_superseded(view, compact, Revision::default())? })
+    pub(crate) fn new(view: &View, compact: i64) -> PurgeFilter<'_> {
+        PurgeFilter { view, compact, superseded: RevisionWindow::new(0) }
     }
 
     /// The revisions of the calls ascend.
     pub(crate) fn keeps(&mut self, at: Revision, is_tombstone: bool) -> Result<bool> {
-        if self.superseded.len() == SUPERSEDED_MAX && self.superseded.last().is_some_and(|last| *last < at) {
-            self.superseded = lowest_superseded(self.view, self.compact, at)?;
-        }
+        let is_superseded = self.superseded.contains(at, |add| {
+            let mut cursor = self.view.cursor(&HIST);
+            cursor.seek(&at.to_key());
+            while let Some((key, value)) = cursor.next()? {
+                let revision = revision_of("hist", key)?;
+                if revision.main > self.compact {
+                    break;
+                }
+                entry_of(revision, value)?.prev.into_iter().for_each(&mut *add);
+            }
+            Ok(())
+        })?;
         let is_old_tombstone = is_tombstone && at.main < self.compact;
-        Ok(!is_old_tombstone && self.superseded.binary_search(&at).is_err())
+        Ok(!is_old_tombstone && !is_superseded)
     }
 }
 
-fn lowest_superseded(view: &View, compact: i64, from: Revision) -> Result<Vec<Revision>> {
-    let mut lowest = BinaryHeap::new();
-    let mut cursor = view.cursor(&HIST);
-    cursor.seek(&from.to_key());
-    while let Some((key, value)) = cursor.next()? {
-        let revision = revision_of("hist", key)?;
-        if revision.main > compact {
-            break;
-        }
-        lowest.extend(entry_of(revision, value)?.prev.filter(|prev| *prev >= from));
-        if lowest.len() > SUPERSEDED_MAX {
-            lowest.pop();
+/// The next members of a set of revisions that a walk gives in any order. A larger set needs several walks.
+pub(crate) struct RevisionWindow {
+    /// Sorted. It is `None` before the first walk.
+    lowest: Option<Vec<Revision>>,
+    len_max: usize,
+}
+
+impl RevisionWindow {
+    pub(crate) fn new(memory_bytes: usize) -> RevisionWindow {
+        RevisionWindow {
+            lowest: None,
+            len_max: WINDOW_REVISIONS_MIN.max(memory_bytes / size_of::<Revision>()),
         }
     }
-    Ok(lowest.into_sorted_vec())
+
+    /// The revisions of the calls ascend. `walk` passes all members from `at` on to its argument.
+    pub(crate) fn contains(
+        &mut self,
+        at: Revision,
+        walk: impl FnOnce(&mut dyn FnMut(Revision)) -> Result<()>,
+    ) -> Result<bool> {
+        let len_max = self.len_max;
+        self.lowest.take_if(|lowest| lowest.len() == len_max && lowest[len_max - 1] < at);
+        if let Some(lowest) = &self.lowest {
+            return Ok(lowest.binary_search(&at).is_ok());
+        }
+        let mut lowest = BinaryHeap::new();
+        walk(&mut |revision| {
+            if revision >= at {
+                lowest.push(revision);
+            }
+            if lowest.len() > len_max {
+                lowest.pop();
+            }
+        })?;
+        Ok(self.lowest.insert(lowest.into_sorted_vec()).first() == Some(&at))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_window_knows_a_set_that_is_larger_than_itself() {
+        let members = [12, 3, 20, 4, 9, 5, 17];
+        let mut window = RevisionWindow { lowest: None, len_max: 3 };
+        let mut walks = 0;
+        for main in 0..25 {
+            let found = window.contains(Revision::new(main, 0), |add| {
+                walks += 1;
+                members.iter().for_each(|main| add(Revision::new(*main, 0)));
+                Ok(())
+            });
+            assert_eq!(found.expect("no walk fails"), members.contains(&main), "{main}");
+        }
+        assert_eq!(walks, 3);
+    }
 }

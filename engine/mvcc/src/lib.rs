@@ -101,7 +101,7 @@ pub use {
     keyset::KeySet,
     kv::KvRef,
     kv::is_mostly_key,
-    listing::ListedPair,
+    listing::{ListOptions, ListedPair},
     load::{LoadError, Loader},
     meters::{AdmitExcess, Excess, Meter, Meters, PrefixUsage},
     ops::{

@@ -3,7 +3,8 @@
 //!
 //! Owns      the batches of keys, whose records are read in the order of their revisions.
 //! Holds     1. a key's record is read only for what its cell does not say;
-//!           2. a batch stays within its memory, so each leaf is read at most once for each batch;
+//!           2. a batch stays within its memory. A record that no longer fits is read alone, which is rare, because
+//!              only the sizes of older revisions are estimated;
 //!           3. an error comes after all pairs before the key that has it.
 //! Never     reads a record ahead for more than [`FIRST_BATCH_KEYS`] keys before it has listed one.
 
@@ -16,10 +17,16 @@ use crate::index::{KeyVersion, KeyWalk, record_at};
 use crate::kv::{KvRef, pair_of};
 use crate::outcome::OpError;
 
-/// The caller may want only a few pairs.
-const FIRST_BATCH_KEYS: usize = 1024;
-/// A cell has no size for an older revision, so a batch counts its record as this.
-const OLDER_RECORD_BYTES: usize = 1024;
+/// The caller may stop early. This batch also shows how large the older revisions are.
+const FIRST_BATCH_KEYS: usize = 256;
+
+/// What a caller needs of a listing.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct ListOptions {
+    pub with_values: bool,
+    /// The listing ends after this many pairs.
+    pub limit: Option<u64>,
+}
 
 /// A pair, perhaps without its value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -37,24 +44,28 @@ impl<'a> From<KvRef<'a>> for ListedPair<'a> {
 
 pub(crate) struct Listing<'a> {
     view: &'a View,
-    has_values: bool,
+    options: ListOptions,
     batch_bytes_max: usize,
     batch: Vec<BatchKey>,
     /// The keys of the batch, and then the messages of its records.
     bytes: Vec<u8>,
+    /// A cell has no size for an older revision. These are the number and the bytes of those that were read.
+    older_records: usize,
+    older_bytes: usize,
 }
 
 struct BatchKey {
     key: Range<usize>,
     version: KeyVersion,
-    /// Empty unless the record was read ahead.
+    /// Empty unless the value was read ahead.
     message: Range<usize>,
 }
 
 impl<'a> Listing<'a> {
     /// With a `batch_bytes_max` of 0, each batch has one key.
-    pub(crate) fn new(view: &'a View, has_values: bool, batch_bytes_max: usize) -> Listing<'a> {
-        Listing { view, has_values, batch_bytes_max, batch: Vec::new(), bytes: Vec::new() }
+    pub(crate) fn new(view: &'a View, options: ListOptions, batch_bytes_max: usize) -> Listing<'a> {
+        let batch = Vec::new();
+        Listing { view, options, batch_bytes_max, batch, bytes: Vec::new(), older_records: 0, older_bytes: 0 }
     }
 
     /// Calls `each` with the pair of each key of the walk, until it returns `Break`.
@@ -63,61 +74,75 @@ impl<'a> Listing<'a> {
         mut walk: KeyWalk<'_, View>,
         mut each: impl FnMut(ListedPair<'_>) -> Result<ControlFlow<()>, E>,
     ) -> Result<(), E> {
+        let mut keys_left = self.options.limit.map_or(usize::MAX, |limit| limit as usize);
         let mut keys_max = FIRST_BATCH_KEYS;
-        loop {
-            let has_more = self.collect(&mut walk, keys_max);
-            self.read_ahead();
+        while keys_left > 0 {
+            let has_more = self.collect(&mut walk, keys_max.min(keys_left));
+            let needs_records = self.read_ahead();
             for key in &self.batch {
                 if self.list(key, &mut each)?.is_break() {
                     return Ok(());
                 }
             }
             if !has_more? {
-                return Ok(());
+                break;
             }
-            keys_max =
-                if self.has_values || self.has_older_revisions() { usize::MAX } else { FIRST_BATCH_KEYS };
+            keys_left -= self.batch.len();
+            keys_max = if needs_records { usize::MAX } else { FIRST_BATCH_KEYS };
         }
+        Ok(())
     }
 
     /// Replaces the batch with the next keys. Returns false at the end of the walk.
     fn collect(&mut self, walk: &mut KeyWalk<'_, View>, keys_max: usize) -> Result<bool, OpError> {
         self.batch.clear();
         self.bytes.clear();
+        // A quarter more than the mean leaves room for chance.
+        let older_bytes = self.older_bytes / self.older_records.max(1) * 5 / 4;
         let mut batch_bytes = 0;
+        let mut has_more = false;
         while let Some((key, version)) = walk.next()? {
-            let record_bytes = match version.life {
-                Some(life) if self.has_values => life.size as usize,
-                Some(_) => 0,
-                None => OLDER_RECORD_BYTES,
-            };
-            batch_bytes += size_of::<BatchKey>() + key.len() + record_bytes;
+            batch_bytes += size_of::<BatchKey>() + key.len();
+            if self.options.with_values {
+                batch_bytes += version.life.map_or(older_bytes, |life| life.size as usize);
+            }
             let key = append(&mut self.bytes, key);
             self.batch.push(BatchKey { key, version, message: 0..0 });
             if self.batch.len() == keys_max || batch_bytes >= self.batch_bytes_max {
-                return Ok(true);
+                has_more = true;
+                break;
             }
         }
-        Ok(false)
+        // A buffer that grows is copied, and takes twice its size meanwhile.
+        self.bytes.reserve_exact(batch_bytes.min(self.batch_bytes_max));
+        Ok(has_more)
     }
 
-    fn has_older_revisions(&self) -> bool {
-        self.batch.iter().any(|key| key.version.life.is_none())
-    }
-
-    /// Reads the records that the batch needs, in the order of the file, for as long as they fit.
-    fn read_ahead(&mut self) {
-        let needs_record = |key: &&mut BatchKey| self.has_values || key.version.life.is_none();
+    /// Reads the records that the batch needs, in the order of the file, for as long as they fit. Returns false if it
+    /// needs none.
+    fn read_ahead(&mut self) -> bool {
+        let with_values = self.options.with_values;
+        let needs_record = |key: &&mut BatchKey| with_values || key.version.life.is_none();
         let mut keys = Vec::from_iter(self.batch.iter_mut().filter(needs_record));
         keys.sort_unstable_by_key(|key| key.version.revision);
+        let needs_records = !keys.is_empty();
         for key in keys {
             if self.bytes.len() >= self.batch_bytes_max {
-                return;
+                break;
             }
-            // `list` reads this record again, and reports the error in its place.
-            let Ok(record) = record_at(self.view, key.version.revision) else { return };
-            key.message = append(&mut self.bytes, record.message());
+            // `list` reads a damaged record again, and reports the error in its place.
+            let Ok(record) = record_at(self.view, key.version.revision) else { break };
+            if key.version.life.is_none() {
+                self.older_records += 1;
+                self.older_bytes += record.record_bytes();
+            }
+            if with_values {
+                key.message = append(&mut self.bytes, record.message());
+            } else {
+                key.version.life = record.kv().map(|kv| LiveKey::of(&kv, record.record_bytes()));
+            }
         }
+        needs_records
     }
 
     fn list<E: From<OpError>>(
@@ -126,7 +151,7 @@ impl<'a> Listing<'a> {
         each: &mut impl FnMut(ListedPair<'_>) -> Result<ControlFlow<()>, E>,
     ) -> Result<ControlFlow<()>, E> {
         let KeyVersion { revision, life } = batch_key.version;
-        if let Some(LiveKey { create, version, size, lease }) = life.filter(|_| !self.has_values) {
+        if let Some(LiveKey { create, version, size, lease }) = life.filter(|_| !self.options.with_values) {
             let key = &self.bytes[batch_key.key.clone()];
             let kv = KvRef { key, create, modified: revision.main, version, value: &[], lease };
             return each(ListedPair { kv, value_bytes: kv.value_len_in_record_of(size) });

@@ -3,16 +3,17 @@
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
+use std::path::Path;
 
 use bytes::Bytes;
-use cairn_engine::sim::SplitMix;
-use cairn_engine::{CommitMeta, TreeKind};
+use cairn_engine::sim::{SimVfs, SplitMix};
+use cairn_engine::{CommitMeta, Db, InstallId, TreeKind};
 use cairn_mvcc::{
-    DeleteOp, InspectedStore, KeyRange, KvRef, ListedPair, OpError, PutOp, RangeEnd, RangeOp, Revision,
-    SCHEMA, StoredChange,
+    DeleteOp, InspectedStore, KeyRange, KvRef, ListOptions, ListedPair, Loader, OpError, PutOp, RangeEnd,
+    RangeOp, Revision, SCHEMA, StoredChange,
 };
 
-use crate::world::World;
+use crate::world::{World, tiny};
 
 fn key(n: u64) -> Bytes {
     format!("key-{n:03}").into()
@@ -49,7 +50,7 @@ fn pairs(stored: &InspectedStore, keys: &KeyRange, revision: i64) -> Vec<Bytes> 
             messages.push(message);
             Ok::<_, OpError>(ControlFlow::Continue(()))
         };
-        stored.keys(keys, revision, with_values, each).expect("reads");
+        stored.keys(keys, revision, ListOptions { with_values, limit: None }, each).expect("reads");
         assert!(!with_values || messages == pairs);
         pairs = messages;
     }
@@ -149,6 +150,29 @@ fn a_look_sees_what_a_reader_sees_and_trees_that_agree_amid_purges() {
     }
     println!("{compared} ranges compared, {checked} checks amid the work");
     assert!(compared == 160 && checked > 400, "{compared} {checked}");
+}
+
+#[test]
+fn a_backup_of_a_loaded_store_has_only_the_last_compacted_change_of_a_key() {
+    let disk = SimVfs::new();
+    let db = Db::create(Path::new("/loaded"), SCHEMA, InstallId(7), tiny(&disk)).expect("a new store");
+    let put = |main, version| {
+        let kv = KvRef { key: b"a", create: 3, modified: main, version, value: b"v", lease: 0 };
+        StoredChange { revision: Revision::new(main, 0), delete: false, kv }
+    };
+    let mut loader = Loader::new(db.clone(), 7).expect("it is empty");
+    loader.load([put(3, 1), put(4, 2)]).expect("loads");
+    loader.finish(7).expect("ends");
+    let stored = InspectedStore::new(db.view()).expect("reads");
+    let mut kept = Vec::new();
+    let each = |change: StoredChange<'_>| {
+        kept.push(change.revision.main);
+        Ok::<_, OpError>(())
+    };
+    stored.kept_changes(each).expect("reads");
+    assert_eq!(kept, [4]);
+    assert_eq!(exported(&stored, 7).len(), 1);
+    assert_eq!(contradictions(&stored), [""; 0]);
 }
 
 /// Changes the trees without the store's knowledge. Returns what a check finds.

@@ -331,7 +331,7 @@ fn no_command_reads_a_store_of_small_pairs_many_times_over() {
 #[test]
 fn a_store_that_fits_no_cache_is_read_once_for_each_walk_or_batch() {
     use cairn_engine::inspect::{Findings, Store};
-    use cairn_mvcc::{InspectedStore, KeyRange, OpError, Revision, SCHEMA};
+    use cairn_mvcc::{InspectedStore, KeyRange, ListOptions, OpError, Revision, SCHEMA};
     use std::ops::ControlFlow::Continue;
 
     let dir = tempfile::tempdir().expect("a directory");
@@ -344,6 +344,12 @@ fn a_store_that_fits_no_cache_is_read_once_for_each_walk_or_batch() {
         }
         db.commit(&puts).expect("it commits");
     }
+    let older_revision = db.revision();
+    let mut overwrites = Transaction::new();
+    for n in (0..20_000).step_by(2) {
+        overwrites.put(key(n), "new");
+    }
+    db.commit(&overwrites).expect("it commits");
     db.close().expect("it closes");
     let store_bytes = dir.path().join("engine.db").metadata().expect("it exists").len();
     let read_bytes = || -> u64 {
@@ -360,11 +366,15 @@ fn a_store_that_fits_no_cache_is_read_once_for_each_walk_or_batch() {
     let store = Store::open(&crate::world::vfs(), dir.path(), SCHEMA).expect("it opens");
     store.cache_lookups(64 << 10);
     let stored = InspectedStore::new(store.view()).expect("it reads").with_batch_bytes(8 << 20);
-    let list = |with_values| {
-        stored.keys::<OpError>(&KeyRange::all(), 0, with_values, |_| Ok(Continue(()))).expect("it reads");
+    let list = |revision, with_values, limit| {
+        let options = ListOptions { with_values, limit };
+        stored.keys::<OpError>(&KeyRange::all(), revision, options, |_| Ok(Continue(()))).expect("it reads");
     };
-    expect_reads("a list", 40, &mut || list(false));
-    expect_reads("a list with values, in two batches", 200, &mut || list(true));
+    expect_reads("a list", 40, &mut || list(0, false, None));
+    expect_reads("a list of one value", 10, &mut || list(0, true, Some(1)));
+    expect_reads("a list with values, in two batches", 200, &mut || list(0, true, None));
+    expect_reads("a list of older revisions", 200, &mut || list(older_revision, false, None));
+    expect_reads("a list of older values", 200, &mut || list(older_revision, true, None));
     expect_reads("an export", 100, &mut || {
         let each = |_: cairn_mvcc::StoredChange<'_>| Ok::<_, OpError>(Continue(()));
         stored.changes_at(stored.revision(), false, Revision::default(), each).expect("it reads");
