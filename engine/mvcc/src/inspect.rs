@@ -17,7 +17,7 @@ use cairn_engine::{Corruption, Cursor, FEATURES, Result, TreeDef, Value, View};
 
 use crate::cell::{self, COPY_BYTES_MAX, LiveKey};
 use crate::index::small_scan;
-use crate::index::{self, KeyWalk, TreeSource, cell_of, entry_of, record_at, revision_of};
+use crate::index::{self, KeyWalk, RangeView, TreeSource, cell_of, entry_of, record_at, revision_of};
 use crate::kept::{self, ChangeSize, PurgeFilter, RevisionWindow};
 use crate::kv::{RevisionRecord, pair_of};
 use crate::listing::{ListOptions, ListedPair, Listing};
@@ -133,7 +133,8 @@ impl InspectedStore {
         options: ListOptions,
         each: impl FnMut(ListedPair<'_>) -> Result<ControlFlow<()>, E>,
     ) -> Result<(), E> {
-        let walk = KeyWalk::forward(&self.view, keys, self.end_of(revision)?);
+        let range = RangeView::new(&self.view, keys);
+        let walk = KeyWalk::forward(&range, keys, self.end_of(revision)?);
         Listing::new(&self.view, options, self.batch_bytes).run(walk, each)
     }
 
@@ -153,8 +154,9 @@ impl InspectedStore {
         let end = if revision > 0 { self.end_of(revision)? } else { Revision::default() };
         let mut visible = RevisionWindow::new(self.batch_bytes);
         let all_keys = KeyRange::all();
+        let range = RangeView::new(&self.view, &all_keys);
         let walk_index = |add: &mut dyn FnMut(Revision)| {
-            let mut walk = KeyWalk::forward(&self.view, &all_keys, end);
+            let mut walk = KeyWalk::forward(&range, &all_keys, end);
             while let Some((_, found)) = walk.next()? {
                 add(found.revision);
             }

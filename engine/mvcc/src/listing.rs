@@ -3,8 +3,8 @@
 //!
 //! Owns      the batches of keys, whose records are read in the order of their revisions.
 //! Holds     1. a key's record is read only for what its cell does not say;
-//!           2. a batch stays within its memory. A record that no longer fits is read alone, which is rare, because
-//!              only the sizes of older revisions are estimated;
+//!           2. a batch stays within its memory. The sizes of older revisions are estimated, and a record that no
+//!              longer fits is read alone;
 //!           3. an error comes after all pairs before the key that has it.
 //! Never     reads a record ahead for more than [`FIRST_BATCH_KEYS`] keys before it has listed one.
 
@@ -13,7 +13,7 @@ use std::ops::{ControlFlow, Range};
 use cairn_engine::View;
 
 use crate::cell::LiveKey;
-use crate::index::{KeyVersion, KeyWalk, record_at};
+use crate::index::{KeyVersion, KeyWalk, RangeView, record_at};
 use crate::kv::{KvRef, pair_of};
 use crate::outcome::OpError;
 
@@ -71,7 +71,7 @@ impl<'a> Listing<'a> {
     /// Calls `each` with the pair of each key of the walk, until it returns `Break`.
     pub(crate) fn run<E: From<OpError>>(
         mut self,
-        mut walk: KeyWalk<'_, View>,
+        mut walk: KeyWalk<'_, RangeView<'_>>,
         mut each: impl FnMut(ListedPair<'_>) -> Result<ControlFlow<()>, E>,
     ) -> Result<(), E> {
         let mut keys_left = self.options.limit.map_or(usize::MAX, |limit| limit as usize);
@@ -94,7 +94,7 @@ impl<'a> Listing<'a> {
     }
 
     /// Replaces the batch with the next keys. Returns false at the end of the walk.
-    fn collect(&mut self, walk: &mut KeyWalk<'_, View>, keys_max: usize) -> Result<bool, OpError> {
+    fn collect(&mut self, walk: &mut KeyWalk<'_, RangeView<'_>>, keys_max: usize) -> Result<bool, OpError> {
         self.batch.clear();
         self.bytes.clear();
         // A quarter more than the mean leaves room for chance.

@@ -11,6 +11,8 @@
 mod dead_ranges;
 mod older;
 
+pub(crate) use older::RangeView;
+
 use std::cell::{Cell as StdCell, RefCell};
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -42,6 +44,13 @@ pub(crate) trait TreeSource {
     /// If the caller no longer waits for the read.
     fn count_scanned(&self) -> Result<()> {
         Ok(())
+    }
+    /// Returns the revision of `key` that a reader at `at` sees, if that is before `oldest`, the oldest in its cell.
+    fn revision_before(&self, key: &[u8], oldest: Revision, at: Revision) -> Result<Option<Revision>>
+    where
+        Self: Sized,
+    {
+        older::find(self, key, oldest, at)
     }
     fn get(&self, tree: &TreeDef, key: &[u8]) -> Result<Option<Value>>;
     fn cursor(&self, tree: &TreeDef) -> Cursor<'_>;
@@ -349,7 +358,7 @@ pub(crate) fn resolve<T: TreeSource>(
         VisibleRevision::Newest(life) => Ok(Some(KeyVersion { revision: cell.newest, life: Some(life) })),
         VisibleRevision::Older(revision) => Ok(Some(KeyVersion { revision, life: None })),
         VisibleRevision::Before(oldest) => {
-            Ok(older::find(trees, key, oldest, at)?.map(|revision| KeyVersion { revision, life: None }))
+            Ok(trees.revision_before(key, oldest, at)?.map(|revision| KeyVersion { revision, life: None }))
         }
     }
 }

@@ -153,6 +153,31 @@ fn a_look_sees_what_a_reader_sees_and_trees_that_agree_amid_purges() {
 }
 
 #[test]
+fn a_listing_finds_revisions_that_are_older_than_those_in_a_cell() {
+    for seed in 1..=3 {
+        let mut rng = SplitMix::new(seed);
+        let mut world = World::new();
+        world.leases = [1, 7].into();
+        for _ in 0..4_000 {
+            if rng.one_in(10) { delete(&mut world, &mut rng) } else { put(&mut world, &mut rng) }
+        }
+        world.checkpoint();
+        let stored = world.stored().with_batch_bytes(1 << 20);
+        for at in [1, 20, 100, 300, 1_000] {
+            let keys = KeyRange { key: key(5), end: RangeEnd::Until(key(30)) };
+            let op = RangeOp { revision: at, ..RangeOp::new(keys.clone()) };
+            let expected = world.reader().range(&op).expect("reads").kvs;
+            assert_eq!(pairs(&stored, &keys, at), expected, "seed {seed}, revision {at}");
+            assert_eq!(
+                exported(&stored, at),
+                pairs(&stored, &KeyRange::all(), at),
+                "seed {seed}, revision {at}"
+            );
+        }
+    }
+}
+
+#[test]
 fn a_backup_of_a_loaded_store_has_only_the_last_compacted_change_of_a_key() {
     let disk = SimVfs::new();
     let db = Db::create(Path::new("/loaded"), SCHEMA, InstallId(7), tiny(&disk)).expect("a new store");

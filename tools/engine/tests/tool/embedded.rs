@@ -345,6 +345,14 @@ fn a_store_that_fits_no_cache_is_read_once_for_each_walk_or_batch() {
         db.commit(&puts).expect("it commits");
     }
     let older_revision = db.revision();
+    // These keys get more revisions than their cells have.
+    for round in 0..100 {
+        let mut puts = Transaction::new();
+        for n in 0..300 {
+            puts.put(key(n), round.to_string());
+        }
+        db.commit(&puts).expect("it commits");
+    }
     let mut overwrites = Transaction::new();
     for n in (0..20_000).step_by(2) {
         overwrites.put(key(n), "new");
@@ -375,10 +383,17 @@ fn a_store_that_fits_no_cache_is_read_once_for_each_walk_or_batch() {
     expect_reads("a list with values, in two batches", 200, &mut || list(0, true, None));
     expect_reads("a list of older revisions", 200, &mut || list(older_revision, false, None));
     expect_reads("a list of older values", 200, &mut || list(older_revision, true, None));
-    expect_reads("an export", 100, &mut || {
-        let each = |_: cairn_mvcc::StoredChange<'_>| Ok::<_, OpError>(Continue(()));
-        stored.changes_at(stored.revision(), false, Revision::default(), each).expect("it reads");
-    });
+    for revision in [stored.revision(), older_revision] {
+        let mut keys = 0;
+        expect_reads("an export", 100, &mut || {
+            let each = |_: cairn_mvcc::StoredChange<'_>| {
+                keys += 1;
+                Ok::<_, OpError>(Continue(()))
+            };
+            stored.changes_at(revision, false, Revision::default(), each).expect("it reads");
+        });
+        assert_eq!(keys, 20_000);
+    }
     expect_reads("a comparison of the trees", 100, &mut || {
         stored.check(&mut || Ok(()), &mut |damage| panic!("{damage}")).expect("it reads");
     });
