@@ -92,12 +92,13 @@ impl<'a> RangeView<'a> {
 }
 
 impl TreeSource for RangeView<'_> {
-    fn revision_before(&self, _: &[u8], oldest: Revision, at: Revision) -> Result<Option<Revision>> {
-        if self.answers.get().is_none() {
-            self.answers.set(self.find_all(at)?).expect("it was empty");
+    fn revision_before(&self, key: &[u8], oldest: Revision, at: Revision) -> Result<Option<Revision>> {
+        // After an error each key is searched alone, so only those that need the damaged page report it.
+        let answers = self.answers.get_or_init(|| self.find_all(at).unwrap_or_default());
+        match answers.get(&oldest) {
+            Some(answer) => Ok(*answer),
+            None => find(self.view, key, oldest, at),
         }
-        let answer = self.answers.get().and_then(|answers| answers.get(&oldest));
-        Ok(*answer.expect("the walk has the range and the revision of the search"))
     }
 
     fn get(&self, tree: &TreeDef, key: &[u8]) -> Result<Option<Value>> {

@@ -174,6 +174,22 @@ fn a_listing_finds_revisions_that_are_older_than_those_in_a_cell() {
                 "seed {seed}, revision {at}"
             );
         }
+        let mut txn = world.db().begin().expect("begins");
+        let (meta, stamp) = (txn.meta().clone(), stored.revision() as u64);
+        txn.put(&SCHEMA[2], b"last", Bytes::from_static(&[0xff]), 0);
+        txn.commit(meta, stamp).expect("commits");
+        let mut listed = 0;
+        let each = |_: ListedPair<'_>| {
+            listed += 1;
+            Ok::<_, OpError>(ControlFlow::Continue(()))
+        };
+        let damaged = InspectedStore::new(world.db().view()).expect("reads");
+        assert!(damaged.keys(&KeyRange::all(), 100, ListOptions::default(), each).is_err());
+        assert_eq!(
+            listed,
+            pairs(&stored, &KeyRange::all(), 100).len(),
+            "seed {seed}: keys before the damage"
+        );
     }
 }
 
