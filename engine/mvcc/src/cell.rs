@@ -11,7 +11,6 @@
 //!           4. each write replaces the copy or drops it, so no cell keeps a value that was overwritten or deleted.
 //! Never     reads another tree.
 
-use crate::kv::KvRef;
 use crate::revision::Revision;
 use crate::varint;
 
@@ -37,13 +36,6 @@ pub(crate) struct LiveKey {
     /// The bytes of its record in the tree `rev`.
     pub(crate) size: u64,
     pub(crate) lease: i64,
-}
-
-impl LiveKey {
-    /// Returns the facts of a pair whose record has `record_bytes`.
-    pub(crate) fn of(kv: &KvRef<'_>, record_bytes: usize) -> LiveKey {
-        LiveKey { create: kv.create, version: kv.version, size: record_bytes as u64, lease: kv.lease }
-    }
 }
 
 /// A decoded cell. Its older revisions are still encoded.

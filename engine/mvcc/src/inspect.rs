@@ -375,7 +375,7 @@ impl ContentChecker<'_> {
                 (self.found)(damaged("rev", format!("record of revision {revision}")));
                 continue;
             };
-            let life = LiveKey::of(&kv, value.len());
+            let life = kv.life(value.len());
             let claim = |copy| Claim::Record { revision, key: kv.key, life, copy };
             if !self.unconfirmed.remove(claim(None)) && kv.value.len() <= COPY_BYTES_MAX {
                 self.unconfirmed.remove(claim(Some(kv.value)));
@@ -475,7 +475,7 @@ impl ContentChecker<'_> {
             let record_bytes = record.as_ref().map_or(0, |record| record.len());
             let record = record.and_then(RevisionRecord::new);
             let kv = record.as_ref().and_then(RevisionRecord::kv).filter(|kv| kv.key == key);
-            let in_record = kv.map(|kv| LiveKey::of(&kv, record_bytes));
+            let in_record = kv.map(|kv| kv.life(record_bytes));
             let damage = if in_record == Some(life) {
                 damaged("idx", format!("copy of the value of key {}", key.escape_ascii()))
             } else {

@@ -11,6 +11,7 @@
 use bytes::Bytes;
 use cairn_engine::{Error, Result, Value};
 
+use crate::cell::LiveKey;
 use crate::trees::damaged;
 use crate::varint;
 
@@ -89,6 +90,11 @@ impl<'a> KvRef<'a> {
         let bytes = |bytes: &[u8]| if bytes.is_empty() { 0 } else { key_offset(bytes) + bytes.len() };
         let numbers = number(self.create) + number(self.modified) + number(self.version) + number(self.lease);
         bytes(self.key) + bytes(self.value) + numbers
+    }
+
+    /// Returns what a cell says about this pair, whose record has `record_bytes`.
+    pub(crate) fn life(self, record_bytes: usize) -> LiveKey {
+        LiveKey { create: self.create, version: self.version, size: record_bytes as u64, lease: self.lease }
     }
 
     /// Returns the length of the value that gives this pair, which has none, a record of `record_bytes`.

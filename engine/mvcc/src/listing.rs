@@ -139,7 +139,7 @@ impl<'a> Listing<'a> {
             if with_values {
                 key.message = append(&mut self.bytes, record.message());
             } else {
-                key.version.life = record.kv().map(|kv| LiveKey::of(&kv, record.record_bytes()));
+                key.version.life = record.kv().map(|kv| kv.life(record.record_bytes()));
             }
         }
         needs_records
