@@ -6,7 +6,7 @@
 //!           2. a batch stays within its memory. The sizes of older revisions are estimated, and a record that no
 //!              longer fits is read alone;
 //!           3. an error comes after all pairs before the key that has it.
-//! Never     reads a record ahead for more than [`FIRST_BATCH_KEYS`] keys before it has listed one.
+//! Never     reads more than [`FIRST_BATCH_KEYS`] records before it lists the first pair.
 
 use std::ops::{ControlFlow, Range};
 
@@ -56,6 +56,7 @@ pub(crate) struct Listing<'a> {
 
 struct BatchKey {
     key: Range<usize>,
+    /// In a listing without values, `read_ahead` fills in the `life` of an older revision too.
     version: KeyVersion,
     /// Empty unless the value was read ahead.
     message: Range<usize>,
@@ -151,7 +152,9 @@ impl<'a> Listing<'a> {
         each: &mut impl FnMut(ListedPair<'_>) -> Result<ControlFlow<()>, E>,
     ) -> Result<ControlFlow<()>, E> {
         let KeyVersion { revision, life } = batch_key.version;
-        if let Some(LiveKey { create, version, size, lease }) = life.filter(|_| !self.options.with_values) {
+        if !self.options.with_values
+            && let Some(LiveKey { create, version, size, lease }) = life
+        {
             let key = &self.bytes[batch_key.key.clone()];
             let kv = KvRef { key, create, modified: revision.main, version, value: &[], lease };
             return each(ListedPair { kv, value_bytes: kv.value_len_in_record_of(size) });
