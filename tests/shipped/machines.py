@@ -150,9 +150,6 @@ class Writer:
         while not self.ends.wait(0.02):
             key = f"{self.prefix}{len(self.acknowledged) + len(self.failures)}"
             said = sh(f"{self.line} put {key} v", None)
-            if "client.key" in said:
-                # It has read the certificate before a renewal, and the key after it.
-                said = sh(f"{self.line} put {key} v", None)
             if said == "OK":
                 self.acknowledged.add(key)
             else:

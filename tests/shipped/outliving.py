@@ -67,9 +67,9 @@ def change_the_authority() -> None:
     for member in members:
         says(f"{ETCDCTL} {with_old_trust} --endpoints={endpoints_of([member])} put k v", "OK")
     writer.end()
-    until("all events", lambda: Path("watch.log").read_text().count("PUT") >= len(writer.acknowledged))
+    until("all events", lambda: Path("watch.log").read_text().count("\nv\n") >= len(writer.acknowledged))
     events = Path("watch.log").read_text().split()[1::3]
-    assert sorted(events) == sorted(writer.acknowledged), Path("watch.log").read_text()[-2000:]
+    assert sorted(events) == sorted(writer.acknowledged), events
     print(f"the Go watcher has seen each of {len(events)} events once")
     if apiserver:
         apiserver.end_load()

@@ -10,6 +10,7 @@ mod tls;
 
 pub(crate) use cairn_client::Endpoint;
 pub(crate) use client::Client;
+pub(crate) use tls::lock_directory_of;
 
 use crate::{
     failure::{Failure, FailureCode, Outcome},

@@ -59,15 +59,7 @@ impl TlsCredentials {
     /// # Errors
     /// If a file cannot be read or holds something else (GF-3).
     pub(super) fn load(values: &FlagValues) -> Outcome<TlsCredentials> {
-        let mut versions = file_versions(values);
-        let mut first = config(values);
-        let is_mismatch = first.as_ref().is_err_and(|failure| failure.text.contains(NOT_THE_KEY));
-        if is_mismatch && versions.is_some() {
-            // A member holds this lock while it replaces a key and then its certificate.
-            let _lock = lock_directory_of(Path::new(values.text("key")));
-            versions = file_versions(values);
-            first = config(values);
-        }
+        let (versions, first) = read_files(values);
         let loaded = LoadedConfig { config: Arc::new(first?), at: Instant::now(), versions, warning: None };
         Ok(TlsCredentials { values: values.clone(), loaded: Mutex::new(loaded) })
     }
@@ -75,10 +67,10 @@ impl TlsCredentials {
     /// Returns the settings for a new connection.
     pub(super) fn current(&self) -> Arc<ClientConfig> {
         let mut loaded = self.loaded.lock();
-        let versions = file_versions(&self.values);
         let aged = !self.values.is_set("cacert") && loaded.at.elapsed() > SYSTEM_TRUST_AGE_MAX;
-        if loaded.versions.is_some() && (aged || versions != loaded.versions) {
-            match config(&self.values) {
+        if loaded.versions.is_some() && (aged || file_versions(&self.values) != loaded.versions) {
+            let (versions, config) = read_files(&self.values);
+            match config {
                 Ok(config) => {
                     let versions = versions.or(Some(Vec::new()));
                     *loaded = LoadedConfig {
@@ -88,7 +80,7 @@ impl TlsCredentials {
                         warning: None,
                     };
                 }
-                // A renewal replaces the key and the certificate one after the other.
+                // Other programs replace the key and the certificate without the lock.
                 Err(failure) if loaded.warning.as_ref() != Some(&failure) => {
                     eprintln!("Warning: {failure}: the certificates from before stay in use");
                     loaded.warning = Some(failure);
@@ -100,13 +92,26 @@ impl TlsCredentials {
     }
 }
 
-/// Takes a shared lock on the directory that really holds a file. Returns `None` if that fails, or takes too long.
-fn lock_directory_of(file: &Path) -> Option<File> {
-    let file = fs::canonicalize(file).ok()?;
-    let dir = File::open(file.parent()?).ok()?;
+/// Returns the versions of the files, and the settings that they give.
+fn read_files(values: &FlagValues) -> (Option<Vec<FileVersion>>, Outcome<ClientConfig>) {
+    let versions = file_versions(values);
+    let first = config(values);
+    let is_mismatch = first.as_ref().is_err_and(|failure| failure.text.contains(NOT_THE_KEY));
+    if !is_mismatch || versions.is_none() {
+        return (versions, first);
+    }
+    let _lock = lock_directory_of(Path::new(values.text("key")), File::try_lock_shared);
+    (file_versions(values), config(values))
+}
+
+/// Locks the directory that really holds a key. Members and `user add` hold this lock while they replace a key and then
+/// its certificate. Returns `None` if that fails, or takes too long.
+pub(crate) fn lock_directory_of(key: &Path, try_lock: fn(&File) -> Result<(), TryLockError>) -> Option<File> {
+    let key = fs::canonicalize(key).ok()?;
+    let dir = File::open(key.parent()?).ok()?;
     let began = Instant::now();
     loop {
-        match dir.try_lock_shared() {
+        match try_lock(&dir) {
             Ok(()) => return Some(dir),
             Err(TryLockError::WouldBlock) if began.elapsed() < LOCK_TIMEOUT => {
                 std::thread::sleep(LOCK_RETRY_PAUSE);
@@ -204,8 +209,8 @@ mod tests {
         fs::write(&key, "").expect("a file");
         let renewal = File::open(dir.path()).expect("the directory opens");
 
-        let _reader = lock_directory_of(&key).expect("nobody holds the lock");
-        assert!(lock_directory_of(&key).is_some());
+        let _reader = lock_directory_of(&key, File::try_lock_shared).expect("nobody holds the lock");
+        assert!(lock_directory_of(&key, File::try_lock_shared).is_some());
         assert!(matches!(renewal.try_lock(), Err(TryLockError::WouldBlock)));
     }
 }

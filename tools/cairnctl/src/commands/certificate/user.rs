@@ -8,7 +8,7 @@
 
 use super::Invocation;
 use crate::{
-    connect::Client,
+    connect::{Client, lock_directory_of},
     failure::{Failure, Outcome},
     flags::{FlagSpec, FlagValues, duration, switch, text},
     json::Object,
@@ -120,6 +120,7 @@ fn write_together(files: &[(&PathBuf, String)]) -> Outcome {
         fs::hard_link(file, staged(file)).ok();
         write_private(&staged(file), text.as_bytes())?;
     }
+    let _lock = lock_directory_of(&staged(files[0].0), File::try_lock);
     for (file, _) in files {
         fs::rename(staged(file), file).map_err(|error| Failure::from(error).at(file.display()))?;
     }
