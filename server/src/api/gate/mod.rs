@@ -27,11 +27,17 @@ use cairn_member::{Member, MemberId, RpcError, peer::transport::handshake::REMOV
 use certificate::{DROPPED, KeyStatus, MACHINE_REVOKED, REVOKED, UNRECORDED};
 use peers::PeerKeys;
 use std::{future::pending, sync::Arc, time::Duration};
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
 use tonic::Code;
 
 /// A refused connection stays this long, so that its caller learns why.
 const REFUSAL_TIME: Duration = Duration::from_secs(2);
+/// A younger connection ignores a request to reconnect, which `cairnctl` repeats. Its client would take the end for a
+/// failed dial, and at all members at once.
+const RECONNECT_AGE_MIN: Duration = Duration::from_secs(1);
 const DURABILITY_POLL: Duration = Duration::from_millis(50);
 
 /// A removed member stops when it reads this text.
@@ -131,9 +137,15 @@ impl GatedConnection<'_> {
         if self.state.refusal().is_some() {
             return sleep(REFUSAL_TIME).await;
         }
-        let reconnects = first.authority.as_ref().map_or(0, |authority| authority.reconnects);
+        let reconnects_of =
+            |registry: &Registry| registry.authority.as_ref().map_or(0, |authority| authority.reconnects);
+        let opened_at = Instant::now();
+        let mut reconnects = reconnects_of(&first);
         loop {
             let registry = changes.borrow_and_update().clone();
+            if opened_at.elapsed() < RECONNECT_AGE_MIN {
+                reconnects = reconnects_of(&registry);
+            }
             match self.review(member, &registry, reconnects) {
                 Review::Keep => {}
                 Review::Recheck => {

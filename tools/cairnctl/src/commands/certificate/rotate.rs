@@ -31,7 +31,7 @@ use tokio::time::sleep;
 pub(super) const POLL_PAUSE: Duration = Duration::from_millis(200);
 /// How long clients may take to come back with their new files.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(15);
-/// A handshake that began with the old certificate can end after a request to reconnect, so the request is repeated.
+/// A connection that has only just begun ignores a request to reconnect, so the request is repeated.
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(4);
 /// Each further rotation needs the removal of another member.
 const ROTATIONS_MAX: usize = 3;
