@@ -32,6 +32,8 @@ pub(crate) struct Checkpoint {
     high_water: u64,
     /// By tree index. Only those of append trees are used.
     branches: Vec<tree::BranchCache>,
+    /// Only a checkpoint that is read from outside has them.
+    pub(crate) known_leaves: OnceLock<tree::KnownLeaves>,
     /// The index of the tree of dictionaries, if that has any.
     dictionary_tree: Option<usize>,
     dictionaries: OnceLock<DictionarySet>,
@@ -57,6 +59,7 @@ impl Checkpoint {
             source,
             high_water: slot.high_water,
             branches,
+            known_leaves: OnceLock::new(),
             dictionary_tree,
             dictionaries: OnceLock::new(),
         }
@@ -139,7 +142,7 @@ impl Checkpoint {
         tree_index: usize,
         key: &AppendKey,
     ) -> Result<Option<LeafAt<'_>>> {
-        // A store without a map remembers nothing about its pages.
+        // Without a map, no page stays verified.
         if !src.lends() {
             return Ok(None);
         }
@@ -158,7 +161,12 @@ impl Checkpoint {
         tree_index: usize,
         key: &AppendKey,
     ) -> Result<Option<Lent<'s>>> {
-        let Some(leaf) = leaf else { return self.descend(src, tree_index, key) };
+        let Some(leaf) = leaf else {
+            return match self.known_leaves.get() {
+                Some(known) => known.lookup(src, &self.ctxs[tree_index], &self.roots[tree_index], key),
+                None => self.descend(src, tree_index, key),
+            };
+        };
         match leaf.known_value(src, u128::from_be_bytes(*key)) {
             Some(value) => Ok(Some(Lent::Borrowed(value))),
             None => leaf.search(src, &self.ctxs[tree_index], key),

@@ -122,9 +122,14 @@ impl TreeFile {
 
     /// Reads from `first` until `out` is full. Tries a failed read again, and never reports it as corruption.
     pub(crate) fn read(&self, first: PageId, out: &mut [u8]) -> Result<()> {
-        self.with_retries(first.byte_offset(), |offset| self.file.read_at(out, offset))?;
+        self.read_bytes(first.byte_offset(), out)?;
         self.replace_page(first, out);
         Ok(())
+    }
+
+    /// Reads at any offset. It knows nothing of a replaced page.
+    pub(crate) fn read_bytes(&self, offset: u64, out: &mut [u8]) -> Result<()> {
+        self.with_retries(offset, |offset| self.file.read_at(out, offset))
     }
 
     /// Reads as [`TreeFile::read`] does, but leaves the page cache as it was.

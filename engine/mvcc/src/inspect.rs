@@ -17,10 +17,9 @@ use cairn_engine::{Corruption, Cursor, FEATURES, Result, TreeDef, Value, View};
 
 use crate::cell::{self, COPY_BYTES_MAX, LiveKey};
 use crate::index::small_scan;
-use crate::index::{self, KeyWalk, RangeView, TreeSource, cell_of, entry_of, record_at, revision_of};
+use crate::index::{self, KeyWalk, TreeSource, cell_of, entry_of, record_at, revision_of};
 use crate::kept::{self, ChangeSize, PurgeFilter, RevisionWindow};
-use crate::kv::{RevisionRecord, pair_of};
-use crate::listing::{ListOptions, ListedPair, Listing};
+use crate::kv::{KvRef, RevisionRecord, pair_of};
 use crate::meta::StoreMeta;
 use crate::ops::KeyRange;
 use crate::outcome::check_revision;
@@ -33,6 +32,8 @@ const SMALL_RECORD_BYTES_MAX: usize = COPY_BYTES_MAX + 64;
 
 /// This view has no writer.
 impl TreeSource for View {
+    const HAS_CHEAP_SEEKS: bool = false;
+
     fn scan(
         &self,
         tree: &TreeDef,
@@ -48,6 +49,28 @@ impl TreeSource for View {
 
     fn cursor(&self, tree: &TreeDef) -> Cursor<'_> {
         View::cursor(self, tree)
+    }
+}
+
+/// What a caller needs of each pair of a listing.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Listing {
+    /// The length of the value is enough.
+    Sizes,
+    Values,
+}
+
+/// A pair, perhaps without its value.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ListedPair<'a> {
+    /// Its value may be empty, unless the listing has values.
+    pub kv: KvRef<'a>,
+    pub value_bytes: usize,
+}
+
+impl<'a> From<KvRef<'a>> for ListedPair<'a> {
+    fn from(kv: KvRef<'a>) -> ListedPair<'a> {
+        ListedPair { kv, value_bytes: kv.value.len() }
     }
 }
 
@@ -83,7 +106,7 @@ impl InspectedStore {
         Ok(InspectedStore { view, meta, batch_bytes: 0 })
     }
 
-    /// Lets a listing sort its reads in this much memory. That pays where the file has no map.
+    /// Gives [`InspectedStore::changes_at`] this much memory. It walks the index once for each batch, of 16 bytes a key.
     #[must_use]
     pub fn with_batch_bytes(self, batch_bytes: usize) -> InspectedStore {
         InspectedStore { batch_bytes, ..self }
@@ -130,12 +153,26 @@ impl InspectedStore {
         &self,
         keys: &KeyRange,
         revision: i64,
-        options: ListOptions,
-        each: impl FnMut(ListedPair<'_>) -> Result<ControlFlow<()>, E>,
+        listing: Listing,
+        mut each: impl FnMut(ListedPair<'_>) -> Result<ControlFlow<()>, E>,
     ) -> Result<(), E> {
-        let range = RangeView::new(&self.view, keys);
-        let walk = KeyWalk::forward(&range, keys, self.end_of(revision)?);
-        Listing::new(&self.view, options, self.batch_bytes).run(walk, each)
+        let mut walk = KeyWalk::forward(&self.view, keys, self.end_of(revision)?);
+        while let Some((key, found)) = walk.next().map_err(OpError::from)? {
+            let flow = match found.life {
+                Some(LiveKey { create, version, size, lease }) if listing == Listing::Sizes => {
+                    let kv = KvRef { key, create, modified: found.revision.main, version, value: &[], lease };
+                    each(ListedPair { kv, value_bytes: kv.value_len_in_record_of(size) })?
+                }
+                _ => {
+                    let record = record_at(&self.view, found.revision).map_err(OpError::from)?;
+                    each(pair_of(&record).map_err(OpError::from)?.into())?
+                }
+            };
+            if flow.is_break() {
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// Calls `each` with the changes that make up the state at `revision`, in order: the newest change of each
@@ -154,9 +191,8 @@ impl InspectedStore {
         let end = if revision > 0 { self.end_of(revision)? } else { Revision::default() };
         let mut visible = RevisionWindow::new(self.batch_bytes);
         let all_keys = KeyRange::all();
-        let range = RangeView::new(&self.view, &all_keys);
         let walk_index = |add: &mut dyn FnMut(Revision)| {
-            let mut walk = KeyWalk::forward(&range, &all_keys, end);
+            let mut walk = KeyWalk::forward(&self.view, &all_keys, end);
             while let Some((_, found)) = walk.next()? {
                 add(found.revision);
             }

@@ -209,10 +209,6 @@ impl RevisionRecord {
         KvRef::decode(&self.0[1..])
     }
 
-    pub(crate) fn record_bytes(&self) -> usize {
-        self.0.len()
-    }
-
     /// Returns the length of the message in a record of `record_bytes`.
     pub(crate) fn message_bytes(record_bytes: u64) -> usize {
         usize::try_from(record_bytes).unwrap_or(usize::MAX).saturating_sub(1)

@@ -45,7 +45,6 @@ mod inspect;
 mod kept;
 mod keyset;
 mod kv;
-mod listing;
 mod load;
 mod meta;
 mod metering;
@@ -96,12 +95,11 @@ pub use {
     hash_slice::SliceHash,
     history::{HistoryBudget, HistoryDone},
     holds::RevisionHold,
-    inspect::{ContentCheck, InspectedStore},
+    inspect::{ContentCheck, InspectedStore, ListedPair, Listing},
     kept::ChangeSize,
     keyset::KeySet,
     kv::KvRef,
     kv::is_mostly_key,
-    listing::{ListOptions, ListedPair},
     load::{LoadError, Loader},
     meters::{AdmitExcess, Excess, Meter, Meters, PrefixUsage},
     ops::{

@@ -246,9 +246,12 @@ impl Store {
         &schema[..last.map_or(0, |last| last + 1)]
     }
 
-    /// Keeps up to `bytes_max` of the nodes that lookups read from now on. Only the first call counts.
+    /// Lets lookups remember what they read, in up to `bytes_max`: a quarter for whole nodes, and the rest for the places
+    /// of values in append trees, at 12 bytes each. Only the first call counts.
     pub fn cache_lookups(&self, bytes_max: usize) {
-        self.file.lookup_cache.get_or_init(|| LookupCache::new(bytes_max));
+        let node_bytes = bytes_max / 4;
+        self.file.lookup_cache.get_or_init(|| LookupCache::new(node_bytes));
+        self.checkpoint.known_leaves.get_or_init(|| crate::tree::KnownLeaves::new(bytes_max - node_bytes));
     }
 
     /// Returns the checkpoint as a normal view.

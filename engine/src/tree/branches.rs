@@ -88,7 +88,8 @@ impl LeafAt<'_> {
     /// Returns the key's value, if the directory knows its place and its pages need no check.
     #[inline]
     pub(crate) fn known_value<'s>(&self, src: &CallSource<'s>, key: u128) -> Option<&'s [u8]> {
-        src.verified_bytes(self.ptr.page, self.directory()?.find(key)?)
+        let (_, place) = self.directory()?.find(key)?;
+        src.verified_bytes(self.ptr.page, place)
     }
 
     /// Looks for a key whose value is not [known](LeafAt::known_value). The source must lend.
@@ -109,7 +110,8 @@ impl LeafAt<'_> {
         // A directory outlasts the pages that it is made from, so it must not rely on an old check of them.
         let leaf = rechecking(|| Node::open(src.file_source(), ctx, self.ptr, 0, self.parent_birth))?;
         let count = |_: &LeafDirectory| _ = self.directory_entries.fetch_add(leaf.count(), Ordering::Relaxed);
-        directory.get_or_init(|| LeafDirectory::of(&leaf).inspect(count));
+        let is_plain = !leaf.layout().has_blobs();
+        directory.get_or_init(|| is_plain.then(|| LeafDirectory::of(&leaf))?.inspect(count));
         leaf.into_value_of(src, ctx, key, None)
     }
 }

@@ -2,9 +2,9 @@
 //! The places of the values in one leaf of an append tree, so that a read need not open and search that leaf.
 //!
 //! Owns      one word for each entry, with its key and the end of its value.
-//! Holds     1. a directory is made from a leaf that has passed every check, and only once that leaf is read often;
+//! Holds     1. a directory is made from a leaf that has passed every check;
 //!           2. a key that it does not find may still exist: the caller then opens the leaf.
-//! Never     verifies the page of a value, or has a value that is a blob.
+//! Never     verifies the page of a value, or tells a value from the reference to a blob.
 
 use std::ops::Range;
 
@@ -30,9 +30,6 @@ impl LeafDirectory {
     #[cold]
     pub(super) fn of(leaf: &Node) -> Option<LeafDirectory> {
         let layout = leaf.layout();
-        if layout.has_blobs() {
-            return None;
-        }
         let bytes = leaf.extent().bytes();
         let prefix = layout.prefix(bytes).ok()?;
         let keys = layout.keys(bytes).ok()?;
@@ -67,9 +64,9 @@ impl LeafDirectory {
         Some(self.first_start + (value_bytes * guess) / self.words.len())
     }
 
-    /// Returns the place of a key's value in the leaf.
+    /// Returns the index of a key's entry, and the place of its value in the leaf.
     #[inline]
-    pub(super) fn find(&self, key: u128) -> Option<Range<usize>> {
+    pub(super) fn find(&self, key: u128) -> Option<(usize, Range<usize>)> {
         let key = packed(key, self.first_half)?;
         let guess = self.guess(key);
         let index = match self.words.get(guess) {
@@ -77,7 +74,7 @@ impl LeafDirectory {
             _ => self.words.binary_search_by_key(&key, |word| word >> END_BITS).ok()?,
         };
         let end_of = |index: usize| usize::from(self.words[index] as u16);
-        Some(index.checked_sub(1).map_or(self.first_start, end_of)..end_of(index))
+        Some((index, index.checked_sub(1).map_or(self.first_start, end_of)..end_of(index)))
     }
 
     /// The guess is right if no compaction has left gaps, and the leaf has at most two transactions, or only single puts.

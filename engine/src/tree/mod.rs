@@ -22,6 +22,7 @@ mod relocate;
 pub(crate) mod salvage;
 mod scan;
 mod scrub;
+mod unmapped;
 mod verify;
 
 use std::path::Path;
@@ -39,6 +40,7 @@ pub use relocate::{FileTail, RelocateResult, relocate};
 pub use scan::{Bounds, ScanMode};
 pub(crate) use scan::{SeeEntry, scan};
 pub use scrub::{ScrubRange, ScrubResult, scrub};
+pub(crate) use unmapped::KnownLeaves;
 pub use verify::{Extent, ExtentKind, SoundExtents, TreeStats, Visitor, survey, verify};
 
 use crate::error::{Corruption, Error};

@@ -78,6 +78,31 @@ where
     S: PageSource + ?Sized,
     B: ExtentBytes<'a, S>,
 {
+    let Some(LeafPath { ptr, parent_birth, guess }) = find_leaf::<B, S>(src, ctx, root, key)? else {
+        return Ok(None);
+    };
+    Node::<B>::open_as(src, ctx, &ptr, 0, parent_birth)?.into_value_of(src, ctx, key, guess)
+}
+
+/// What the branches say about the leaf that covers a key.
+pub(super) struct LeafPath {
+    pub ptr: NodePtr,
+    pub parent_birth: u64,
+    pub guess: Guess,
+}
+
+/// Returns `None` if the tree is empty.
+#[inline(always)]
+pub(super) fn find_leaf<'a, B, S>(
+    src: &S,
+    ctx: &TreeContext,
+    root: &TreeRoot,
+    key: &[u8],
+) -> Result<Option<LeafPath>, Error>
+where
+    S: PageSource + ?Sized,
+    B: ExtentBytes<'a, S>,
+{
     let Some((mut ptr, mut level)) = root_of(ctx, root)? else { return Ok(None) };
     let mut parent_birth = ctx.seq;
     let mut guess = None;
@@ -89,7 +114,7 @@ where
         parent_birth = branch.birth();
         level -= 1;
     }
-    Node::<B>::open_as(src, ctx, &ptr, 0, parent_birth)?.into_value_of(src, ctx, key, guess)
+    Ok(Some(LeafPath { ptr, parent_birth, guess }))
 }
 
 /// Returns the weight of all entries between two keys. For each bound it reads one node on each level, and the values

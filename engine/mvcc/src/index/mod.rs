@@ -11,8 +11,6 @@
 mod dead_ranges;
 mod older;
 
-pub(crate) use older::RangeView;
-
 use std::cell::{Cell as StdCell, RefCell};
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -33,6 +31,9 @@ use crate::trees::{HIST, IDX, REV, SmallTree, damaged};
 
 /// A source through which the trees can be read.
 pub(crate) trait TreeSource {
+    /// False if each seek of a cursor may read a whole leaf from a file.
+    const HAS_CHEAP_SEEKS: bool = true;
+
     /// Releases the view that was read so far, if the source holds one. Returns `true` if the caller must make its
     /// cursors again.
     fn renew(&self) -> bool {
@@ -44,13 +45,6 @@ pub(crate) trait TreeSource {
     /// If the caller no longer waits for the read.
     fn count_scanned(&self) -> Result<()> {
         Ok(())
-    }
-    /// Returns the revision of `key` that a reader at `at` sees, if that is before `oldest`, the oldest in its cell.
-    fn revision_before(&self, key: &[u8], oldest: Revision, at: Revision) -> Result<Option<Revision>>
-    where
-        Self: Sized,
-    {
-        older::find(self, key, oldest, at)
     }
     fn get(&self, tree: &TreeDef, key: &[u8]) -> Result<Option<Value>>;
     fn cursor(&self, tree: &TreeDef) -> Cursor<'_>;
@@ -358,7 +352,7 @@ pub(crate) fn resolve<T: TreeSource>(
         VisibleRevision::Newest(life) => Ok(Some(KeyVersion { revision: cell.newest, life: Some(life) })),
         VisibleRevision::Older(revision) => Ok(Some(KeyVersion { revision, life: None })),
         VisibleRevision::Before(oldest) => {
-            Ok(trees.revision_before(key, oldest, at)?.map(|revision| KeyVersion { revision, life: None }))
+            Ok(older::find(trees, key, oldest, at)?.map(|revision| KeyVersion { revision, life: None }))
         }
     }
 }

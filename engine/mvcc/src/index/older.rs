@@ -5,8 +5,6 @@
 //! that changes often has many links, but its entries also lie close together. So the search takes turns: it follows
 //! links, and it halves the remaining revisions by looking for the key in the middle.
 //!
-//! Where each lookup reads a whole leaf from a file, a [`RangeView`] follows the links of all its keys together instead.
-//!
 //! Owns      these turns, and their lengths.
 //! Holds     1. only a link gives the answer. A probe merely moves to an earlier change of the key, so a probe that
 //!              misses costs time and nothing else;
@@ -14,18 +12,12 @@
 //!              cheaper way.
 //! Never     reads an entry at or before the wanted revision: a purge may have removed it.
 
-use std::cell::OnceCell;
-use std::collections::{BinaryHeap, HashMap};
+use cairn_engine::{Cursor, Result};
 
-use cairn_engine::tree::Bounds;
-use cairn_engine::{Cursor, Result, TreeDef, Value, View};
-
-use super::{TreeSource, cell_of, entry_of, record_at, revision_of};
-use crate::cell::VisibleRevision;
+use super::{TreeSource, entry_of, record_at, revision_of};
 use crate::kv::pair_of;
-use crate::ops::KeyRange;
 use crate::revision::Revision;
-use crate::trees::{HIST, IDX, damaged};
+use crate::trees::{HIST, damaged};
 
 /// The links of the first turn.
 const FIRST_LINKS: u64 = 32;
@@ -48,74 +40,10 @@ pub(super) fn find<T: TreeSource>(
                 return Ok(found);
             }
         }
-        search.bisect(links / LINKS_PER_PROBED_ENTRY)?;
+        if T::HAS_CHEAP_SEEKS {
+            search.bisect(links / LINKS_PER_PROBED_ENTRY)?;
+        }
         links *= 2;
-    }
-}
-
-/// A view for a walk over one range at one revision. It reads `hist` at most once, from its end.
-pub(crate) struct RangeView<'a> {
-    view: &'a View,
-    keys: &'a KeyRange,
-    /// The answer for each cell that lacks it, by the cell's oldest revision. Such a key has had a full cell of changes
-    /// since, so there are few.
-    answers: OnceCell<HashMap<Revision, Option<Revision>>>,
-}
-
-impl<'a> RangeView<'a> {
-    pub(crate) fn new(view: &'a View, keys: &'a KeyRange) -> RangeView<'a> {
-        RangeView { view, keys, answers: OnceCell::new() }
-    }
-
-    fn find_all(&self, at: Revision) -> Result<HashMap<Revision, Option<Revision>>> {
-        // Each element is the next change of a key, and the oldest revision in its cell.
-        let mut searches = BinaryHeap::new();
-        let mut cells = self.view.cursor(&IDX);
-        cells.seek(&self.keys.key);
-        while let Some((key, cell)) = cells.next()?
-            && !self.keys.is_past(key)
-        {
-            if let Some(VisibleRevision::Before(oldest)) = cell_of(cell)?.seen(at) {
-                searches.push((oldest, oldest));
-            }
-        }
-        let mut answers = HashMap::new();
-        while let Some((newer, oldest)) = searches.pop() {
-            let mut search = OlderSearch { trees: self.view, key: &[], at, newer, create: 0 };
-            match search.follow_link()? {
-                Link::Continues => searches.push((search.newer, oldest)),
-                Link::Leads(found) => _ = answers.insert(oldest, found),
-            }
-        }
-        Ok(answers)
-    }
-}
-
-impl TreeSource for RangeView<'_> {
-    fn revision_before(&self, key: &[u8], oldest: Revision, at: Revision) -> Result<Option<Revision>> {
-        // After an error each key is searched alone, so only those that need the damaged page report it.
-        let answers = self.answers.get_or_init(|| self.find_all(at).unwrap_or_default());
-        match answers.get(&oldest) {
-            Some(answer) => Ok(*answer),
-            None => find(self.view, key, oldest, at),
-        }
-    }
-
-    fn get(&self, tree: &TreeDef, key: &[u8]) -> Result<Option<Value>> {
-        self.view.get(tree, key)
-    }
-
-    fn cursor(&self, tree: &TreeDef) -> Cursor<'_> {
-        self.view.cursor(tree)
-    }
-
-    fn scan(
-        &self,
-        tree: &TreeDef,
-        bounds: Bounds<'_>,
-        see: impl FnMut(&[u8], &[u8]) -> Result<bool>,
-    ) -> Result<()> {
-        self.view.scan(tree, bounds, see)
     }
 }
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use cairn_engine::sim::{SimVfs, SplitMix};
 use cairn_engine::{CommitMeta, Db, InstallId, TreeKind};
 use cairn_mvcc::{
-    DeleteOp, InspectedStore, KeyRange, KvRef, ListOptions, ListedPair, Loader, OpError, PutOp, RangeEnd,
+    DeleteOp, InspectedStore, KeyRange, KvRef, ListedPair, Listing, Loader, OpError, PutOp, RangeEnd,
     RangeOp, Revision, SCHEMA, StoredChange,
 };
 
@@ -21,7 +21,7 @@ fn key(n: u64) -> Bytes {
 
 fn put(world: &mut World, rng: &mut SplitMix) {
     let lease = [0, 0, 1, 7][rng.index(4)];
-    let value = vec![b'v'; rng.index(60)].into();
+    let value = vec![b'v'; if rng.one_in(20) { 5_000 } else { rng.index(60) }].into();
     let op = PutOp { key: key(rng.below(40)), value: Some(value), lease: Some(lease), prev_kv: false };
     world.apply(|batch, leases| batch.put(&op, leases)).0.expect("puts");
 }
@@ -50,7 +50,8 @@ fn pairs(stored: &InspectedStore, keys: &KeyRange, revision: i64) -> Vec<Bytes> 
             messages.push(message);
             Ok::<_, OpError>(ControlFlow::Continue(()))
         };
-        stored.keys(keys, revision, ListOptions { with_values, limit: None }, each).expect("reads");
+        let listing = if with_values { Listing::Values } else { Listing::Sizes };
+        stored.keys(keys, revision, listing, each).expect("reads");
         assert!(!with_values || messages == pairs);
         pairs = messages;
     }
@@ -96,7 +97,7 @@ fn a_look_sees_what_a_reader_sees_and_trees_that_agree_amid_purges() {
             }
         }
         world.checkpoint();
-        let stored = world.stored().with_batch_bytes([0, 500, 5_000, 1 << 20][rng.index(4)]);
+        let stored = world.stored_with_cache([0, 500, 5_000, 1 << 20][rng.index(4)]);
         let reader = world.reader();
         let (revision, compact) = (stored.revision(), stored.compact_revision());
         assert_eq!(revision, reader.revision().expect("reads"));
@@ -162,7 +163,7 @@ fn a_listing_finds_revisions_that_are_older_than_those_in_a_cell() {
             if rng.one_in(10) { delete(&mut world, &mut rng) } else { put(&mut world, &mut rng) }
         }
         world.checkpoint();
-        let stored = world.stored().with_batch_bytes(1 << 20);
+        let stored = world.stored();
         for at in [1, 20, 100, 300, 1_000] {
             let keys = KeyRange { key: key(5), end: RangeEnd::Until(key(30)) };
             let op = RangeOp { revision: at, ..RangeOp::new(keys.clone()) };
@@ -184,7 +185,7 @@ fn a_listing_finds_revisions_that_are_older_than_those_in_a_cell() {
             Ok::<_, OpError>(ControlFlow::Continue(()))
         };
         let damaged = InspectedStore::new(world.db().view()).expect("reads");
-        assert!(damaged.keys(&KeyRange::all(), 100, ListOptions::default(), each).is_err());
+        assert!(damaged.keys(&KeyRange::all(), 100, Listing::Sizes, each).is_err());
         assert_eq!(
             listed,
             pairs(&stored, &KeyRange::all(), 100).len(),

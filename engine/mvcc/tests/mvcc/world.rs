@@ -60,8 +60,13 @@ impl World {
 
     /// Returns the state in the newest checkpoint, as a process sees it that only reads the disk.
     pub(crate) fn stored(&self) -> InspectedStore {
+        self.stored_with_cache(1 << 20)
+    }
+
+    pub(crate) fn stored_with_cache(&self, bytes_max: usize) -> InspectedStore {
         let vfs: Arc<dyn Vfs> = Arc::new(self.disk.clone());
         let looked = inspect::Store::open(&vfs, Path::new(DIR), SCHEMA).expect("opens beside the writer");
+        looked.cache_lookups(bytes_max);
         InspectedStore::new(looked.view()).expect("reads")
     }
 

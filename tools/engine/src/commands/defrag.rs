@@ -14,7 +14,7 @@ use cairn_engine::{DICTIONARIES, Db, Error, FEATURES, Options, TreeKind};
 use cairn_mvcc::{IDX, INDEX_COPIES, InspectedStore, SCHEMA, is_mostly_key};
 use serde::Serialize;
 
-use super::follow::{BATCH_BYTES_MAX, log_behind};
+use super::follow::{CACHE_BYTES_MAX, log_behind};
 use super::peers::refuse_incomplete_copy;
 use super::{CheckpointReport, PAGE, next_step, vfs};
 use crate::bytes::percent;
@@ -127,7 +127,7 @@ fn load_all(store: &Store, db: &Db, has_copies: bool) -> Result<u64, Error> {
     let converts_cells = has_copies || store.format() == 3;
     let contents = converts_cells.then(|| InspectedStore::new(store.view())).transpose()?;
     if has_copies {
-        store.cache_lookups(BATCH_BYTES_MAX);
+        store.cache_lookups(CACHE_BYTES_MAX);
         let mut txn = db.begin()?;
         txn.insert(&FEATURES, INDEX_COPIES, b"")?;
         txn.commit(slot.meta.clone(), slot.stamp)?;

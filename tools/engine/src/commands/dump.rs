@@ -3,13 +3,13 @@
 //!
 //! Owns      the position of a listing, so that it can continue at a newer checkpoint.
 //! Holds     1. a listing of keys shows one revision, chosen before its first line;
-//!           2. memory does not grow with the listing; for a tree it grows with the number of prefixes.
+//!           2. it keeps no pair; the memory for a tree grows with the number of prefixes.
 //! Never     reads a value that it does not print, except for its length.
 
 use std::cell::Cell;
 use std::ops::ControlFlow;
 
-use cairn_mvcc::{InspectedStore, ListOptions, ListedPair, Revision, StoredChange};
+use cairn_mvcc::{InspectedStore, ListedPair, Listing, Revision, StoredChange};
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
@@ -70,7 +70,7 @@ pub(crate) fn each_key(
     contents: &mut MemberContents,
     at: Option<i64>,
     prefix: &[u8],
-    options: ListOptions,
+    listing: Listing,
     mut each: impl FnMut(ListedPair<'_>) -> Outcome<ControlFlow<()>>,
 ) -> Outcome<()> {
     let moved = Cell::new(0);
@@ -79,8 +79,7 @@ pub(crate) fn each_key(
     contents.follow(&moved, |stored: &InspectedStore| {
         let revision = *revision.get_or_insert(stored.revision());
         readable(stored, revision)?;
-        let options = ListOptions { limit: options.limit.map(|limit| limit - moved.get()), ..options };
-        stored.keys::<StepError>(&range(prefix, from.clone()), revision, options, |listed| {
+        stored.keys::<StepError>(&range(prefix, from.clone()), revision, listing, |listed| {
             let flow = each(listed)?;
             from = after(listed.kv.key);
             moved.set(moved.get() + 1);
@@ -126,8 +125,8 @@ fn keys(
     let mut lines = 0;
     let mut progress = None;
     if limited(args, lines).is_continue() {
-        let options = ListOptions { with_values: args.values, limit: args.limit };
-        let listed = each_key(contents, args.at, prefix, options, |listed| {
+        let listing = if args.values { Listing::Values } else { Listing::Sizes };
+        let listed = each_key(contents, args.at, prefix, listing, |listed| {
             let ListedPair { kv, value_bytes } = listed;
             if output.json {
                 output.json(&PairJson { listed, value: args.values })?;
@@ -214,30 +213,29 @@ fn tree(
     // The prefixes of the last key, as places in `branches`.
     let mut open = vec![0];
     let mut progress = Progress::new("counting", ProgressUnit::Things("keys"), 0);
-    let counted =
-        each_key(contents, args.at, prefix, ListOptions::default(), |ListedPair { kv, value_bytes }| {
-            let ends: Vec<usize> =
-                args.levels.ends(kv.key).into_iter().filter(|end| *end > prefix.len()).collect();
-            let same =
-                open[1..].iter().zip(&ends).take_while(|(at, end)| branches[**at].prefix == kv.key[..**end]);
-            let same = same.count();
-            open.truncate(1 + same);
-            for end in &ends[same..] {
-                open.push(branches.len());
-                branches.push(PrefixNode {
-                    depth: open.len() - 1,
-                    prefix: kv.key[..*end].to_vec(),
-                    keys: 0,
-                    bytes: 0,
-                });
-            }
-            for at in &open {
-                branches[*at].keys += 1;
-                branches[*at].bytes += (kv.key.len() + value_bytes) as u64;
-            }
-            progress.tick(1);
-            Ok(ControlFlow::Continue(()))
-        });
+    let counted = each_key(contents, args.at, prefix, Listing::Sizes, |ListedPair { kv, value_bytes }| {
+        let ends: Vec<usize> =
+            args.levels.ends(kv.key).into_iter().filter(|end| *end > prefix.len()).collect();
+        let same =
+            open[1..].iter().zip(&ends).take_while(|(at, end)| branches[**at].prefix == kv.key[..**end]);
+        let same = same.count();
+        open.truncate(1 + same);
+        for end in &ends[same..] {
+            open.push(branches.len());
+            branches.push(PrefixNode {
+                depth: open.len() - 1,
+                prefix: kv.key[..*end].to_vec(),
+                keys: 0,
+                bytes: 0,
+            });
+        }
+        for at in &open {
+            branches[*at].keys += 1;
+            branches[*at].bytes += (kv.key.len() + value_bytes) as u64;
+        }
+        progress.tick(1);
+        Ok(ControlFlow::Continue(()))
+    });
     drop(progress);
     counted?;
     let mut table = StreamingTable::new(TREE_COLUMNS);

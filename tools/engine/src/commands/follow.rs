@@ -34,12 +34,10 @@ use cairn_cli::progress::{Progress, ProgressUnit};
 
 /// The command fails if a step is overtaken this often without any progress.
 const IDLE_MAX: u32 = 20;
-/// The memory for a batch of pairs or of revisions. The nodes of lookups get a `CACHE_PART` of that besides.
-pub(super) const BATCH_BYTES_MAX: usize = 512 << 20;
+/// The memory for what lookups remember. An export gets half as much besides, for its batch of revisions.
+pub(super) const CACHE_BYTES_MAX: usize = 1 << 30;
 /// The command may run in the container of the member, and share its memory limit.
-const BATCH_BYTES_BESIDE_MEMBER_MAX: usize = 32 << 20;
-/// A batch reads its leaves in order, so only the WAL's entries gain from a larger cache.
-const CACHE_PART: usize = 4;
+const CACHE_BYTES_BESIDE_MEMBER_MAX: usize = 64 << 20;
 
 /// Why a step ended early.
 pub(crate) enum StepError {
@@ -218,12 +216,12 @@ impl MemberContents {
     fn switch_to(&mut self, copy: PrivateCopy) -> Outcome<&Store> {
         self.opened = None;
         let (store, part) = copy.fill(&self.paths, self.with_log)?;
-        store.cache_lookups(BATCH_BYTES_BESIDE_MEMBER_MAX / CACHE_PART);
+        store.cache_lookups(CACHE_BYTES_BESIDE_MEMBER_MAX);
         let stored = match part {
             Some(part) => self.apply(&store, part)?,
             None => InspectedStore::new(store.view())?,
         };
-        let stored = stored.with_batch_bytes(BATCH_BYTES_BESIDE_MEMBER_MAX);
+        let stored = stored.with_batch_bytes(CACHE_BYTES_BESIDE_MEMBER_MAX / 2);
         Ok(&self.opened.insert(OpenStore { store, stored }).store)
     }
 
@@ -264,8 +262,8 @@ impl MemberContents {
     fn open_newest(&mut self) -> Result<OpenStore, StepError> {
         let store = Store::open(&self.paths.vfs, &self.paths.store, SCHEMA)?;
         let is_beside_member = copy::is_running(&self.paths.store);
-        let batch_bytes = if is_beside_member { BATCH_BYTES_BESIDE_MEMBER_MAX } else { BATCH_BYTES_MAX };
-        store.cache_lookups(batch_bytes / CACHE_PART);
+        let cache_bytes = if is_beside_member { CACHE_BYTES_BESIDE_MEMBER_MAX } else { CACHE_BYTES_MAX };
+        store.cache_lookups(cache_bytes);
         if !self.with_log && skipped_index(&store).is_some() {
             eprintln!(
                 "engine: warning: the newest checkpoint is damaged, so this shows an older one: run engine check"
@@ -284,7 +282,7 @@ impl MemberContents {
             }
             other => other,
         })?;
-        Ok(OpenStore { store, stored: stored.with_batch_bytes(batch_bytes) })
+        Ok(OpenStore { store, stored: stored.with_batch_bytes(cache_bytes / 2) })
     }
 
     /// Applies the whole WAL after the checkpoint `store` to it, in memory.

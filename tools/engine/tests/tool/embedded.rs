@@ -329,10 +329,10 @@ fn no_command_reads_a_store_of_small_pairs_many_times_over() {
 }
 
 #[test]
-fn a_store_that_fits_no_cache_is_read_once_for_each_walk_or_batch() {
+fn a_store_that_fits_no_cache_is_read_at_most_twice() {
     use cairn_engine::inspect::{Findings, Store};
-    use cairn_mvcc::{InspectedStore, KeyRange, ListOptions, OpError, Revision, SCHEMA};
-    use std::ops::ControlFlow::Continue;
+    use cairn_mvcc::{InspectedStore, KeyRange, Listing, OpError, Revision, SCHEMA};
+    use std::ops::ControlFlow::{self, Break, Continue};
 
     let dir = tempfile::tempdir().expect("a directory");
     let db = Database::open(&dir).expect("it opens");
@@ -340,7 +340,9 @@ fn a_store_that_fits_no_cache_is_read_once_for_each_walk_or_batch() {
     for first in (0..20_000).step_by(100) {
         let mut puts = Transaction::new();
         for n in first..first + 100 {
-            puts.put(key(n), Vec::from_iter((1..5).flat_map(|part| key(n * 7 + part).into_bytes())));
+            // Some values are blobs.
+            let parts = if n % 200 == 0 { 600 } else { 5 };
+            puts.put(key(n), Vec::from_iter((1..parts).flat_map(|part| key(n * 7 + part).into_bytes())));
         }
         db.commit(&puts).expect("it commits");
     }
@@ -372,17 +374,21 @@ fn a_store_that_fits_no_cache_is_read_once_for_each_walk_or_batch() {
         assert!(percent <= percent_max, "{what} reads {percent} % of the store");
     };
     let store = Store::open(&crate::world::vfs(), dir.path(), SCHEMA).expect("it opens");
-    store.cache_lookups(64 << 10);
-    let stored = InspectedStore::new(store.view()).expect("it reads").with_batch_bytes(8 << 20);
-    let list = |revision, with_values, limit| {
-        let options = ListOptions { with_values, limit };
-        stored.keys::<OpError>(&KeyRange::all(), revision, options, |_| Ok(Continue(()))).expect("it reads");
+    store.cache_lookups(store_bytes as usize / 3);
+    let stored = InspectedStore::new(store.view()).expect("it reads");
+    let list = |revision, listing, flow: ControlFlow<()>| {
+        let store = Store::open(&crate::world::vfs(), dir.path(), SCHEMA).expect("it opens");
+        store.cache_lookups(store_bytes as usize / 3);
+        let stored = InspectedStore::new(store.view()).expect("it reads");
+        stored.keys::<OpError>(&KeyRange::all(), revision, listing, |_| Ok(flow)).expect("it reads");
     };
-    expect_reads("a list", 40, &mut || list(0, false, None));
-    expect_reads("a list of one value", 10, &mut || list(0, true, Some(1)));
-    expect_reads("a list with values, in two batches", 200, &mut || list(0, true, None));
-    expect_reads("a list of older revisions", 200, &mut || list(older_revision, false, None));
-    expect_reads("a list of older values", 200, &mut || list(older_revision, true, None));
+    expect_reads("a list", 40, &mut || list(0, Listing::Sizes, Continue(())));
+    expect_reads("a list of one value", 10, &mut || list(0, Listing::Values, Break(())));
+    expect_reads("a list with values", 200, &mut || list(0, Listing::Values, Continue(())));
+    expect_reads("a list of older revisions", 200, &mut || {
+        list(older_revision, Listing::Sizes, Continue(()))
+    });
+    expect_reads("a list of older values", 200, &mut || list(older_revision, Listing::Values, Continue(())));
     for revision in [stored.revision(), older_revision] {
         let mut keys = 0;
         expect_reads("an export", 100, &mut || {
@@ -408,6 +414,33 @@ fn a_store_that_fits_no_cache_is_read_once_for_each_walk_or_batch() {
     let older = store.before(seq).expect("it reads").expect("nobody writes");
     expect_reads("the walk of an older checkpoint", 5, &mut || walk(&older));
     assert_eq!(findings.count, 0);
+}
+
+#[test]
+fn a_value_that_changes_in_the_file_after_its_leaf_was_read_is_reported() {
+    use std::os::unix::fs::FileExt as _;
+
+    let dir = tempfile::tempdir().expect("a directory");
+    let db = Database::open(&dir).expect("it opens");
+    let value = "a value that is too long for a copy in the index, and that this test finds in the file";
+    db.put("first", "1").expect("it commits");
+    db.put("second", value).expect("it commits");
+    db.close().expect("it closes");
+    let store = cairn_engine::inspect::Store::open(&crate::world::vfs(), dir.path(), cairn_mvcc::SCHEMA);
+    let store = store.expect("it opens");
+    store.cache_lookups(1 << 20);
+    let stored = cairn_mvcc::InspectedStore::new(store.view()).expect("it reads");
+    assert!(stored.get(b"first", 0).expect("it reads").is_some());
+    assert!(stored.get(b"second", 0).expect("it reads").is_some_and(|pair| pair.ends_with(value.as_bytes())));
+
+    let path = dir.path().join("engine.db");
+    let bytes = std::fs::read(&path).expect("it reads");
+    let file = std::fs::File::options().write(true).open(&path).expect("it opens");
+    for (offset, _) in bytes.windows(value.len()).enumerate().filter(|(_, part)| *part == value.as_bytes()) {
+        file.write_all_at(b"A", offset as u64).expect("it writes");
+    }
+    let error = stored.get(b"second", 0).expect_err("the value has changed");
+    assert!(error.to_string().contains("checksum"), "{error}");
 }
 
 #[test]
