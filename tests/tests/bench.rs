@@ -205,7 +205,7 @@ fn the_matrix_has_every_figure_of_kubernetes_in_each_round_on_one_store() {
     let report =
         run_json(&["matrix", "--quick", "--only", "kubernetes", "--rounds", "2", "--server", server]);
     let rows = report["rows"].as_array().expect("rows");
-    assert_eq!(rows.len(), 26);
+    assert_eq!(rows.len(), 28);
     // A file system without a block device has no count of written bytes.
     for row in rows.iter().filter(|row| row["figure"] != "written_mib") {
         assert_eq!(row["rounds"][0].as_array().map(Vec::len), Some(2), "{row}");

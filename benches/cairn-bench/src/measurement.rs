@@ -53,6 +53,7 @@ pub(crate) enum Metric {
     Wakeups,
     Written,
     Slowdown,
+    Nodes,
 }
 
 impl Metric {
@@ -93,16 +94,17 @@ impl Metric {
             Wakeups => ["wakeups_per_request", "wake-ups a request", ""],
             Written => ["written_mib", "written", "MiB"],
             Slowdown => ["p99_multiple", "multiple of usual p99", ""],
+            Nodes => ["nodes", "most nodes", ""],
         }
     }
 
     pub(crate) fn more_is_better(self) -> bool {
-        matches!(self, Rate | Speed | Batch | FloodLists | FloodPuts | FloodLarge)
+        matches!(self, Rate | Speed | Batch | FloodLists | FloodPuts | FloodLarge | Nodes)
     }
 
     /// Returns whether this is a throughput or a latency of a window. Other work on the machine spoils those.
     pub(crate) fn depends_on_other_work(self) -> bool {
-        matches!(self, Rate | P50 | P99 | PutP99 | PutMax | Slowdown | RateCost)
+        matches!(self, Rate | P50 | P99 | PutP99 | PutMax | Slowdown | RateCost | Nodes)
     }
 
     /// Summarises the rounds of one server. Where a median would hide a rare event, the worst round takes its place.

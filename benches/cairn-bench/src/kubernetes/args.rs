@@ -87,7 +87,7 @@ pub(crate) struct KubernetesArgs {
     /// Instead measure the cost of one compaction
     #[arg(long, conflicts_with_all = ["search", "verify", "compact_every", "interval", "timeout"])]
     pub compaction_cost: bool,
-    /// Instead find the maximum nodes at a p99 of 50 ms
+    /// Instead find the maximum nodes at a p99 of 100 ms
     #[arg(long, conflicts_with_all = ["verify", "compact_every", "interval"])]
     pub search: bool,
     /// Upper bound for --search (default: 1000000)

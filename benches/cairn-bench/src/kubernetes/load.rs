@@ -42,11 +42,19 @@ pub(crate) struct LoadOptions {
     pub lists: bool,
     pub compaction_period: Option<Duration>,
     pub verifies: bool,
+    /// Whether the watchers ask for old values, as Kubernetes does before 1.38.
+    pub has_prev_kv: bool,
 }
 
 impl Default for LoadOptions {
     fn default() -> LoadOptions {
-        LoadOptions { timeout: REQUEST_TIMEOUT, lists: false, compaction_period: None, verifies: false }
+        LoadOptions {
+            timeout: REQUEST_TIMEOUT,
+            lists: false,
+            compaction_period: None,
+            verifies: false,
+            has_prev_kv: true,
+        }
     }
 }
 
@@ -148,6 +156,7 @@ impl<'a> RunningLoad<'a> {
             cache.ledger.replace(WriteLedger { changes: changes(), ..Default::default() });
             watchers.push(std::array::from_fn(|api_server| ResourceWatcher {
                 resource: cache.resource,
+                has_prev_kv: options.has_prev_kv,
                 client: StorageClient::new(&target.endpoints, api_server, RetryPolicy::AfterSilence),
                 ledger: RefCell::new(WatchLedger { changes: changes(), ..Default::default() }),
             }));

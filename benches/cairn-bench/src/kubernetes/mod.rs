@@ -12,12 +12,12 @@ pub(crate) mod recorder;
 pub(crate) mod report;
 pub(crate) mod samples;
 pub(crate) mod schedule;
+pub(crate) mod search;
 pub(crate) mod storage_client;
 pub(crate) mod usage;
 
 mod args;
 mod compactor;
-mod search;
 mod verify;
 mod watcher;
 
@@ -62,7 +62,8 @@ pub(crate) async fn run(args: &KubernetesArgs) -> Result<bool> {
     if !target.length.is_zero() {
         if args.search {
             let options = LoadOptions { timeout: args.timeout, ..Default::default() };
-            let search = search::search(&target, options, args.nodes, args.search_end(), args.samples);
+            let model_of = |nodes| LoadModel::cluster(nodes).with_samples(args.samples);
+            let search = search::search(&target, options, args.nodes, args.search_end(), &model_of);
             report.search = Some(search.boxed_local().await?);
         } else if args.compaction_cost {
             let cost =
@@ -139,8 +140,13 @@ async fn send_load(
     mut stop: Signal,
 ) -> Result<LoadReport> {
     let compaction_period = if args.compact_every.is_zero() { None } else { Some(args.compact_every) };
-    let options =
-        LoadOptions { timeout: args.timeout, lists: true, compaction_period, verifies: args.verify };
+    let options = LoadOptions {
+        timeout: args.timeout,
+        lists: true,
+        compaction_period,
+        verifies: args.verify,
+        ..Default::default()
+    };
     let window = async {
         eprintln!("load: started");
         tokio::select! {

@@ -16,7 +16,7 @@ use crate::measurement::FailureCounts;
 use crate::table::{as_millis, format_short};
 
 /// A server carries a load if the 99th percentile stays under this.
-pub(crate) const P99_MAX: Duration = Duration::from_millis(50);
+pub(crate) const P99_MAX: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Serialize)]
 pub(crate) struct LatencySummary {

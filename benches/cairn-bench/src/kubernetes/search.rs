@@ -15,7 +15,6 @@ use super::load::{KubeCluster, LoadOptions};
 use super::model::LoadModel;
 use super::recorder::{LatencyRecorder, P99_MAX};
 use super::report::{GeneratorReport, ServerReport};
-use super::samples::Samples;
 use crate::driver::LoadTarget;
 use crate::error::Result;
 use crate::table::{as_millis, format_short};
@@ -74,18 +73,18 @@ impl SearchBounds {
 }
 
 /// Searches from `first` nodes on. Prints each window to stderr.
-pub(super) async fn search(
+pub(crate) async fn search(
     target: &LoadTarget,
     options: LoadOptions,
     first: u64,
     nodes_max: u64,
-    samples: Option<&'static Samples>,
+    model_of: &dyn Fn(u64) -> LoadModel,
 ) -> Result<SearchReport> {
     let mut bounds = SearchBounds::default();
     let mut next = Some(first.min(nodes_max));
     let mut steps: Vec<SearchStep> = Vec::new();
     while let Some(nodes) = next {
-        let model = LoadModel::cluster(nodes).with_samples(samples);
+        let model = model_of(nodes);
         let progress = ProgressLine::default();
         let slow_max = (model.per_second() * target.length.as_secs_f64() / 100.0) as u64;
         let cluster = KubeCluster::prepare(&target.endpoints, model, &progress).await?;

@@ -79,6 +79,7 @@ impl WatchLedger {
 
 pub(crate) struct ResourceWatcher {
     pub resource: KubeResource,
+    pub has_prev_kv: bool,
     /// The requests of the resource share its connection.
     pub client: StorageClient,
     pub ledger: RefCell<WatchLedger>,
@@ -108,7 +109,8 @@ impl ResourceWatcher {
     /// Reads one stream until it fails.
     async fn follow(&self, mut caller: RpcCaller) -> Result<std::convert::Infallible> {
         let start_revision = self.ledger.borrow().revision + 1;
-        let create = WatchCreateRequest { start_revision, ..self.resource.watch_request() };
+        let create =
+            WatchCreateRequest { start_revision, prev_kv: self.has_prev_kv, ..self.resource.watch_request() };
         let mut stream = caller.stream(frame(RequestUnion::CreateRequest(create)), false).await?;
         let mut last_message = Instant::now();
         let mut ticks = interval_at((last_message + PROGRESS_INTERVAL).into(), PROGRESS_INTERVAL);

@@ -290,6 +290,18 @@ pub(crate) static WORKLOADS: &[Workload] = &[
     ),
     row(
         Kubernetes,
+        "kube-capacity",
+        "the most nodes that they carry at a p99 of 100 ms",
+        &[(Nodes, Ratio(5.0))],
+    ),
+    row(
+        Kubernetes,
+        "kube-capacity-1.38",
+        "the same, with watches without old values",
+        &[(Nodes, Ratio(5.0))],
+    ),
+    row(
+        Kubernetes,
         "kube-steady",
         "the steady load of 10,000 nodes on a million objects of 4 KB",
         &[(Cores, Ratio(0.2)), (Wakeups, Limit(2.5)), (P99, NoGoal), (Failures, Limit(0.0))],

@@ -29,6 +29,7 @@ use crate::error::{ErrorContext as _, Result};
 use crate::kubernetes::load::{KubeCluster, LoadOptions};
 use crate::kubernetes::model::{KubeResource, LoadModel};
 use crate::kubernetes::report::LoadReport;
+use crate::kubernetes::search::search;
 use crate::kubernetes::storage_client::StorageClient;
 use crate::kubernetes::usage::with_usage;
 use crate::measurement::{Metric, Metrics};
@@ -60,10 +61,20 @@ pub(super) async fn kubernetes(run: &mut GroupRun<'_>, store: &mut Option<LargeS
             run.note_failure("the stop of the large store", result);
         }
     }
-    for name in ["kube-mtls", "kube-three", "kube-put", "kube-txn", "kube-list"] {
+    for name in [
+        "kube-mtls",
+        "kube-capacity",
+        "kube-capacity-1.38",
+        "kube-three",
+        "kube-put",
+        "kube-txn",
+        "kube-list",
+    ] {
         if run.includes(&[name]) {
             let result = match name {
                 "kube-mtls" => three_members(run, name, Some(TlsMode::Mutual)).boxed_local().await,
+                "kube-capacity" => capacity(run, name, true).boxed_local().await,
+                "kube-capacity-1.38" => capacity(run, name, false).boxed_local().await,
                 "kube-three" => three_members(run, name, None).boxed_local().await,
                 _ => saturated(run, name).boxed_local().await,
             };
@@ -320,14 +331,35 @@ async fn three_members(run: &mut GroupRun<'_>, name: &'static str, tls: Option<T
     let members = run.start_cluster(MEMBERS, tls).await?;
     let nodes = run.plan.size.pick(300, 3000, 3000);
     let target = load_target(run, &members.members);
-    let model = LoadModel::steady(nodes, KubeResource::leases(nodes), KubeResource::objects(nodes))
-        .with_samples(run.plan.kubernetes.samples);
+    let model = small_store_model(run, nodes);
     let progress = run.progress;
     let cluster = run.prepare(KubeCluster::prepare(&target.endpoints, model, progress)).await?;
     let window = tokio::time::sleep(target.length / 2).map(Ok);
     let load = load_during(run, name, &cluster, &target, window).await?;
     run.record(name, &load_metrics(&load));
     members.kill()
+}
+
+/// Searches for the most nodes that the members of `kube-mtls` carry.
+async fn capacity(run: &mut GroupRun<'_>, name: &'static str, has_prev_kv: bool) -> Result {
+    let members = run.start_cluster(MEMBERS, Some(TlsMode::Mutual)).await?;
+    let target = load_target(run, &members.members);
+    let first = run.plan.size.pick(100, 10_000, 10_000);
+    let nodes_max = run.plan.size.pick(100, 1_000_000, 1_000_000);
+    let options = LoadOptions { has_prev_kv, ..Default::default() };
+    run.progress.note(name);
+    let found = search(&target, options, first, nodes_max, &|nodes| small_store_model(run, nodes)).await?;
+    if found.limited_by_generator {
+        run.results.notes.insert(format!("{name}: the generator was late in a round"));
+    }
+    run.record(name, &[(Metric::Nodes, found.nodes as f64)]);
+    members.kill()
+}
+
+/// Returns the steady load on a store with one lease and one object for each node.
+fn small_store_model(run: &GroupRun<'_>, nodes: u64) -> LoadModel {
+    LoadModel::steady(nodes, KubeResource::leases(nodes), KubeResource::objects(nodes))
+        .with_samples(run.plan.kubernetes.samples)
 }
 
 /// Saturates a new member. Only the window of puts is long, because memory takes time to rise.
