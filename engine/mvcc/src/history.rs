@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The watch history: the changes of each revision, for watchers that ask for the past.
 //!
-//! Owns      the scan of `hist` for the changes of some keys, and its budget. Also finds the pair before a change.
+//! Owns      the scan of `hist` for the changes of some keys, and its budget. Single keys that change seldom lead the scan
+//!           from change to change, by their links. Also finds the pair before a change.
 //! Holds     1. a revision is returned whole or not at all;
 //!           2. records are read only for matching changes, and short records also for their keys (`hist`);
 //!           3. at the compact revision, a key with several changes has only its last one, as if the purge were done
@@ -9,23 +10,28 @@
 //!           4. finding the pair before a change takes one lookup, no matter how many versions the key has.
 //! Never     knows a watcher: callers pass intervals.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_engine::Error;
+use cairn_engine::{Error, Value};
 
 use crate::holds::RevisionHold;
-use crate::index::{ChangeKey, ReaderView, TreeSource, entry_of, key_of, record_at, revision_of};
+use crate::index::{ChangeKey, ReaderView, TreeSource, cell_of, entry_of, key_of, record_at, revision_of};
 use crate::keyset::KeySet;
 use crate::kv::KvRef;
 use crate::meta::StoreMeta;
-use crate::ops::KeyRange;
+use crate::ops::{KeyRange, RangeEnd};
 use crate::outcome::{Event, EventKind, OpError, RevisionEvents, end};
 use crate::preload::load_history;
 use crate::read::Reader;
 use crate::revision::Revision;
-use crate::trees::{HIST, damaged};
+use crate::trees::{HIST, IDX, damaged};
+
+/// A key that changes more often than this is cheaper to find by a scan, which then shares the work among all its readers.
+const LOOKUPS_PER_KEY_MAX: usize = 16;
+/// A lookup costs about as much as a scan of this many changes.
+const CHANGES_PER_LOOKUP: usize = 8;
 
 /// Bounds for one call. The scan stops after the revision that reaches one of them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -50,7 +56,7 @@ pub struct HistoryDone {
 
 impl Reader {
     /// Returns the changes of the keys in any of `ranges`, at revisions `from..=to`. Lowers `to` to the current
-    /// revision. Scans `hist` once, and reads a record for each match and for each change whose key is only in a
+    /// revision. Scans `hist` at most once, and reads a record for each match and for each change whose key is only in a
     /// short record.
     ///
     /// # Errors
@@ -114,8 +120,7 @@ impl Reader {
 fn newest_before(snapshot: &ReaderView<'_>, main: i64, newest: Revision) -> Result<Option<Bytes>, Error> {
     let mut change = newest;
     while change.main == main {
-        let value = snapshot.get(&HIST, &change.to_key())?;
-        let value = value.ok_or_else(|| damaged("hist", format!("no entry of revision {change}")))?;
+        let value = stored_entry(snapshot, change)?;
         let entry = entry_of(change, &value)?;
         match entry.prev {
             // Before the creation of a key there is only a tombstone, which may already be purged.
@@ -126,9 +131,15 @@ fn newest_before(snapshot: &ReaderView<'_>, main: i64, newest: Revision) -> Resu
     record_at(snapshot, change).map(|record| Some(record.into_message()))
 }
 
+fn stored_entry(snapshot: &ReaderView<'_>, change: Revision) -> Result<Value, Error> {
+    let value = snapshot.get(&HIST, &change.to_key())?;
+    value.ok_or_else(|| damaged("hist", format!("no entry of revision {change}")).into())
+}
+
 struct HistoryScan<'a> {
     snapshot: &'a ReaderView<'a>,
-    ranges: KeySet,
+    ranges: &'a [KeyRange],
+    keys: KeySet,
     compact: i64,
     entries: usize,
     bytes: usize,
@@ -136,13 +147,38 @@ struct HistoryScan<'a> {
 }
 
 impl<'a> HistoryScan<'a> {
-    fn new(snapshot: &'a ReaderView<'a>, ranges: &[KeyRange], compact: i64) -> Self {
-        let ranges = ranges.iter().collect();
-        HistoryScan { snapshot, ranges, compact, entries: 0, bytes: 0, revisions: Vec::new() }
+    fn new(snapshot: &'a ReaderView<'a>, ranges: &'a [KeyRange], compact: i64) -> Self {
+        let keys = ranges.iter().collect();
+        HistoryScan { snapshot, ranges, keys, compact, entries: 0, bytes: 0, revisions: Vec::new() }
+    }
+
+    /// Returns the changes of the keys after revision `from`. Returns `None` if a scan up to `to` is cheaper, or if a
+    /// range is more than a key. The reader's hold keeps only later cells and links, so `from` itself needs a scan.
+    fn linked_changes(&self, from: i64, to: i64) -> Result<Option<BTreeSet<Revision>>, Error> {
+        let revisions = usize::try_from(to.saturating_sub(from)).unwrap_or(0);
+        let lookups_max = (revisions / CHANGES_PER_LOOKUP).min(self.ranges.len() * LOOKUPS_PER_KEY_MAX);
+        if self.ranges.len() >= lookups_max || self.ranges.iter().any(|keys| keys.end != RangeEnd::Single) {
+            return Ok(None);
+        }
+        let mut changes = BTreeSet::new();
+        for KeyRange { key, .. } in self.ranges {
+            let Some(cell) = self.snapshot.get(&IDX, key)? else { continue };
+            let mut next = Some(cell_of(&cell)?.newest);
+            // Two watchers with different filters may have the same key.
+            while let Some(change) = next.filter(|change| change.main > from && !changes.contains(change)) {
+                changes.insert(change);
+                if self.ranges.len() + changes.len() > lookups_max {
+                    return Ok(None);
+                }
+                next = entry_of(change, &stored_entry(self.snapshot, change)?)?.prev;
+            }
+        }
+        Ok(Some(changes))
     }
 
     /// Scans whole revisions. Returns the first revision that it did not look at.
     fn run(&mut self, from: i64, to: i64, budget: HistoryBudget) -> Result<i64, Error> {
+        let linked = self.linked_changes(from, to)?;
         let view = self.snapshot.view();
         let mut cursor = view.cursor(&HIST);
         cursor.seek(&Revision::new(from.max(0), 0).to_key());
@@ -154,6 +190,14 @@ impl<'a> HistoryScan<'a> {
             if revision.main > to {
                 break;
             }
+            if let Some(linked) = &linked
+                && revision.main > from
+                && !linked.contains(&revision)
+            {
+                let Some(next) = linked.range(revision..).next() else { break };
+                cursor.seek(&next.to_key());
+                continue;
+            }
             if revision.main > main {
                 self.close(main, &mut events)?;
                 main = revision.main;
@@ -164,8 +208,8 @@ impl<'a> HistoryScan<'a> {
                     return Ok(main);
                 }
             }
-            if view.reads_ahead() && loaded < Some(revision) {
-                loaded = Some(load_history(&view, &self.ranges, revision, to)?);
+            if view.reads_ahead() && linked.is_none() && loaded < Some(revision) {
+                loaded = Some(load_history(&view, &self.keys, revision, to)?);
             }
             self.entries += 1;
             self.snapshot.count_scanned()?;
@@ -178,7 +222,7 @@ impl<'a> HistoryScan<'a> {
                 return Err(no_record(revision));
             };
             let key = stands.key()?;
-            if self.ranges.contains(key) {
+            if self.keys.contains(key) {
                 let key = Bytes::copy_from_slice(key);
                 events.push(Event {
                     kind: if entry.delete { EventKind::Delete } else { EventKind::Put },

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The watch history.
 
-use cairn_mvcc::{DeleteOp, HistoryBudget, KeyRange, OpError, PutOp};
+use cairn_engine::sim::SplitMix;
+use cairn_mvcc::{DeleteOp, HistoryBudget, KeyRange, OpError, PutOp, RangeEnd};
 use expect_test::expect;
 
 use crate::script::{check, run, show_kv};
@@ -169,4 +170,75 @@ fn events_of_a_batch_are_those_of_its_history() {
     let budget = HistoryBudget { entries: 100, revisions: 100, bytes: 1 << 20 };
     let history = world.reader().history(&[KeyRange::all()], 1, 100, budget).expect("readable");
     assert_eq!(history.revisions, events);
+}
+
+fn single_key(n: u64) -> KeyRange {
+    KeyRange { key: format!("k{n}").into(), end: RangeEnd::Single }
+}
+
+/// Returns the events of all calls that it takes to reach `to`, each with its revision.
+fn events(
+    world: &World,
+    ranges: &[KeyRange],
+    mut from: i64,
+    to: i64,
+    revisions: usize,
+) -> Vec<(i64, cairn_mvcc::Event)> {
+    let budget = HistoryBudget { entries: 100_000, revisions, bytes: 1 << 20 };
+    let mut events = Vec::new();
+    while from <= to {
+        let done = world.reader().history(ranges, from, to, budget).expect("readable");
+        for revision in &done.revisions {
+            events.extend(revision.events.iter().map(|event| (revision.main, event.clone())));
+        }
+        from = done.next;
+    }
+    events
+}
+
+#[test]
+fn single_keys_get_the_events_that_a_scan_of_all_keys_has() {
+    for seed in 1..=10 {
+        let mut rng = SplitMix::new(seed);
+        let mut world = World::new();
+        let mut oldest = 1;
+        for step in 0..1_500 {
+            let [a, b] = [rng.below(150), 150 + rng.below(10)];
+            match rng.below(100) {
+                0 => world.checkpoint(),
+                1..4 => drop(world.purge_step(1 + rng.index(30), false)),
+                4..20 => drop(run(&mut world, &format!("del k{a}"))),
+                20..30 => drop(run(&mut world, &format!("txn : del k{a} ; put k{b} 1 ; put k{a} {step}"))),
+                _ => drop(run(&mut world, &format!("put k{a} {step}"))),
+            }
+            let now = world.store().revision().expect("reads");
+            if step % 400 == 399 {
+                oldest += rng.below(100) as i64 + 1;
+                run(&mut world, &format!("compact {oldest}"));
+            }
+            if step % 50 == 49 {
+                let from =
+                    if rng.one_in(2) { oldest } else { oldest + rng.below((now - oldest) as u64) as i64 };
+                let to = now - rng.below(20) as i64;
+                let keys = Vec::from_iter((0..=rng.below(6)).map(|_| single_key(rng.below(165))));
+                let mut expected = events(&world, &[KeyRange::all()], from, to, 10_000);
+                expected.retain(|(_, event)| keys.iter().any(|keys| keys.contains(&event.key)));
+                let found = events(&world, &keys, from, to, 1 + rng.index(10));
+                assert_eq!(found, expected, "seed {seed}, step {step}");
+            }
+        }
+    }
+}
+
+#[test]
+fn the_history_of_single_keys_costs_their_own_changes_alone() {
+    let mut world = World::new();
+    for n in (0..2_000).chain(0..2_000) {
+        run(&mut world, &format!("put k{n} v"));
+    }
+    let keys = Vec::from_iter((1..=100).map(single_key));
+    let before = world.reader().counts().looked;
+    assert_eq!(events(&world, &keys, 1, 4_001, 10_000).len(), 200);
+    let looked = world.reader().counts().looked - before;
+    assert!((200..=700).contains(&looked), "{looked} lookups for 200 of 4,000 changes");
 }
