@@ -4,7 +4,7 @@
 //! Owns      the copies, which belong to one open file.
 //! Holds     1. a copy is verified at each use, just as bytes that come from the file are;
 //!           2. it begins again once it is full, so lookups in the order of their keys read each leaf about once.
-//! Never     keeps what a cursor or a check reads, or a leaf of an append tree (`tree/unmapped.rs`).
+//! Never     keeps what a cursor or a check reads, or a leaf that has a directory (`tree/unmapped.rs`).
 
 use std::collections::HashMap;
 

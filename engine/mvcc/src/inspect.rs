@@ -32,7 +32,8 @@ const SMALL_RECORD_BYTES_MAX: usize = COPY_BYTES_MAX + 64;
 
 /// This view has no writer.
 impl TreeSource for View {
-    const HAS_CHEAP_SEEKS: bool = false;
+    /// Each probe may read a whole leaf from the file, where a link reads a few bytes.
+    const LINKS_BEFORE_PROBES: u64 = 16_384;
 
     fn scan(
         &self,

@@ -247,7 +247,7 @@ impl Store {
     }
 
     /// Lets lookups remember what they read, in up to `bytes_max`: a quarter for whole nodes, and the rest for the places
-    /// of values in append trees, at 12 bytes each. Only the first call counts.
+    /// of values in append trees, at 12 bytes each and 176 for a leaf. Only the first call counts.
     pub fn cache_lookups(&self, bytes_max: usize) {
         let node_bytes = bytes_max / 4;
         self.file.lookup_cache.get_or_init(|| LookupCache::new(node_bytes));

@@ -5,7 +5,8 @@
 //! Holds     1. a checksum comes from verified pages, and a value that is read alone must match it. A running member
 //!              may have reused the page meanwhile;
 //!           2. whatever goes wrong, the lookup opens the leaf, which names the cause;
-//!           3. once the memory is used up, further leaves get no directory.
+//!           3. once the memory is used up, further leaves get no directory. A leaf without one goes through the file's
+//!              cache of nodes.
 //! Never     keeps a value.
 
 use std::collections::HashMap;
@@ -27,7 +28,8 @@ use crate::treefile::{CallSource, TreeFile};
 pub(crate) struct KnownLeaves(Mutex<LeafTable>);
 
 struct LeafTable {
-    leaves: HashMap<PageId, KnownLeaf>,
+    /// `None` if a leaf cannot have a directory.
+    leaves: HashMap<PageId, Option<KnownLeaf>>,
     free_bytes: usize,
 }
 
@@ -55,26 +57,35 @@ impl KnownLeaves {
         else {
             return Ok(None);
         };
-        // Leaves and blobs bypass the file's cache of nodes, where they would push the branches out.
+        // What is needed only once bypasses the cache of nodes, where it would push the branches out.
         let uncached = src.file_source();
-        let mut table = self.0.lock();
-        match table.leaves.get(&ptr.page).and_then(|leaf| leaf.read(uncached.file(), &ptr, key)) {
-            Some(StoredValue::Inline(value)) => return Ok(Some(Lent::Held(value.into()))),
-            Some(StoredValue::Blob(blob)) => {
-                return Ok(Some(Lent::Held(read_blob(uncached, ctx, &blob, ptr.birth)?)));
+        let LeafTable { leaves, free_bytes } = &mut *self.0.lock();
+        let known = match leaves.get(&ptr.page) {
+            Some(known) => known.as_ref(),
+            None if *free_bytes == 0 => None,
+            None => {
+                let leaf = Node::open(uncached, ctx, &ptr, 0, parent_birth)?;
+                let known = KnownLeaf::of(src, ctx, &leaf);
+                *free_bytes = free_bytes.saturating_sub(memory_bytes(known.as_ref()));
+                leaves.insert(ptr.page, known);
+                return leaf.into_value_of(uncached, ctx, key, guess);
             }
-            None => {}
+        };
+        match known.and_then(|leaf| leaf.read(uncached.file(), &ptr, key)) {
+            Some(StoredValue::Inline(value)) => Ok(Some(Lent::Held(value.into()))),
+            Some(StoredValue::Blob(blob)) => {
+                Ok(Some(Lent::Held(read_blob(uncached, ctx, &blob, ptr.birth)?)))
+            }
+            None => Node::open(src, ctx, &ptr, 0, parent_birth)?.into_value_of(uncached, ctx, key, guess),
         }
-        let leaf = Node::open(uncached, ctx, &ptr, 0, parent_birth)?;
-        if table.free_bytes > 0
-            && !table.leaves.contains_key(&ptr.page)
-            && let Some(known) = KnownLeaf::of(src, ctx, &leaf)
-        {
-            table.free_bytes = table.free_bytes.saturating_sub(known.memory_bytes());
-            table.leaves.insert(ptr.page, known);
-        }
-        leaf.into_value_of(uncached, ctx, key, guess)
     }
+}
+
+/// Returns what a leaf takes in the table, which may be half empty.
+fn memory_bytes(leaf: Option<&KnownLeaf>) -> usize {
+    let entry_bytes = size_of::<u64>() + size_of::<u32>();
+    let arrays_bytes = leaf.map_or(0, |leaf| leaf.checksums.len() * entry_bytes + size_of_val(&*leaf.blobs));
+    2 * size_of::<(PageId, KnownLeaf)>() + arrays_bytes
 }
 
 enum StoredValue {
@@ -83,7 +94,7 @@ enum StoredValue {
 }
 
 impl KnownLeaf {
-    /// Returns `None` if any page of the leaf is damaged.
+    /// Returns `None` if any page of the leaf is damaged, or if its keys lie too far apart for a directory.
     fn of(src: &CallSource<'_>, ctx: &TreeContext, leaf: &Node) -> Option<KnownLeaf> {
         let bytes = leaf.extent().bytes();
         let mut checksums = Vec::with_capacity(leaf.count());
@@ -99,12 +110,6 @@ impl KnownLeaf {
             checksums: checksums.into(),
             blobs: blobs.into(),
         })
-    }
-
-    fn memory_bytes(&self) -> usize {
-        let words_bytes = self.checksums.len() * size_of::<u64>();
-        // A hash table may be half empty.
-        2 * size_of::<KnownLeaf>() + words_bytes + size_of_val(&*self.checksums) + size_of_val(&*self.blobs)
     }
 
     /// Returns `None` unless the file still has the bytes that were verified.

@@ -31,8 +31,8 @@ use crate::trees::{HIST, IDX, REV, SmallTree, damaged};
 
 /// A source through which the trees can be read.
 pub(crate) trait TreeSource {
-    /// False if each seek of a cursor may read a whole leaf from a file.
-    const HAS_CHEAP_SEEKS: bool = true;
+    /// The links in the first turn of a search for an old revision. They cost about as much as its probes.
+    const LINKS_BEFORE_PROBES: u64 = 32;
 
     /// Releases the view that was read so far, if the source holds one. Returns `true` if the caller must make its
     /// cursors again.

@@ -19,8 +19,6 @@ use crate::kv::pair_of;
 use crate::revision::Revision;
 use crate::trees::{HIST, damaged};
 
-/// The links of the first turn.
-const FIRST_LINKS: u64 = 32;
 /// A probe reads one entry for this many links of its turn, because a turn has about this many probes.
 const LINKS_PER_PROBED_ENTRY: u64 = 16;
 
@@ -33,16 +31,14 @@ pub(super) fn find<T: TreeSource>(
     at: Revision,
 ) -> Result<Option<Revision>> {
     let mut search = OlderSearch { trees, key, at, newer, create: 0 };
-    let mut links = FIRST_LINKS;
+    let mut links = T::LINKS_BEFORE_PROBES;
     loop {
         for _ in 0..links {
             if let Link::Leads(found) = search.follow_link()? {
                 return Ok(found);
             }
         }
-        if T::HAS_CHEAP_SEEKS {
-            search.bisect(links / LINKS_PER_PROBED_ENTRY)?;
-        }
+        search.bisect(links / LINKS_PER_PROBED_ENTRY)?;
         links *= 2;
     }
 }

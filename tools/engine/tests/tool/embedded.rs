@@ -362,10 +362,6 @@ fn a_store_that_fits_no_cache_is_read_at_most_twice() {
     db.commit(&overwrites).expect("it commits");
     db.close().expect("it closes");
     let store_bytes = dir.path().join("engine.db").metadata().expect("it exists").len();
-    let read_bytes = || -> u64 {
-        let counts = std::fs::read_to_string("/proc/thread-self/io").expect("Linux counts");
-        counts.split_whitespace().nth(1).and_then(|bytes| bytes.parse().ok()).expect("rchar is first")
-    };
     let expect_reads = |what: &str, percent_max: u64, work: &mut dyn FnMut()| {
         let before = read_bytes();
         work();
@@ -414,6 +410,49 @@ fn a_store_that_fits_no_cache_is_read_at_most_twice() {
     let older = store.before(seq).expect("it reads").expect("nobody writes");
     expect_reads("the walk of an older checkpoint", 5, &mut || walk(&older));
     assert_eq!(findings.count, 0);
+}
+
+/// Returns the bytes that this thread has read.
+fn read_bytes() -> u64 {
+    let counts = std::fs::read_to_string("/proc/thread-self/io").expect("Linux counts");
+    counts.split_whitespace().nth(1).and_then(|bytes| bytes.parse().ok()).expect("rchar is first")
+}
+
+#[test]
+fn far_revisions_and_a_key_that_changes_often_cost_no_more_reads() {
+    use cairn_engine::inspect::Store;
+    use cairn_engine::{Db, InstallId, Options};
+    use cairn_mvcc::{
+        InspectedStore, KeyRange, KvRef, Listing, Loader, OpError, Revision, SCHEMA, StoredChange,
+    };
+
+    let dir = tempfile::tempdir().expect("a directory");
+    let db = Db::create(dir.path(), SCHEMA, InstallId(7), Options::default()).expect("a new store");
+    let keys = Vec::from_iter((1..=2_000_u64).map(|n| n.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes()));
+    let put = |key, create, modified| {
+        let kv = KvRef { key, create, modified, version: modified - create + 1, value: b"v", lease: 0 };
+        StoredChange { revision: Revision::new(modified, 0), delete: false, kv }
+    };
+    // No leaf of these fits a directory.
+    let far = keys.iter().zip(1..).map(|(key, n)| put(&key[..], n * 1_000_000, n * 1_000_000));
+    let [first, last] = [3_000_000_000, 3_000_200_000];
+    let mut loader = Loader::new(db.clone(), first - 1).expect("it is empty");
+    loader.load(far.chain((first..=last).map(|main| put(b"hot", first, main)))).expect("it loads");
+    loader.finish(last).expect("it ends");
+    cairn_backup::load::finish(&db).expect("it makes a checkpoint");
+    drop(db);
+    let store_bytes = dir.path().join("engine.db").metadata().expect("it exists").len();
+    let store = Store::open(&crate::world::vfs(), dir.path(), SCHEMA).expect("it opens");
+    store.cache_lookups(2 << 20);
+    let stored = InspectedStore::new(store.view()).expect("it reads");
+
+    let before = read_bytes();
+    let each = |_: cairn_mvcc::ListedPair<'_>| Ok::<_, OpError>(std::ops::ControlFlow::Continue(()));
+    stored.keys(&KeyRange::all(), 0, Listing::Values, each).expect("it reads");
+    let pair = stored.get(b"hot", first + 5).expect("it reads").expect("it exists");
+    assert_eq!(KvRef::decode(&pair).map(|kv| kv.modified), Some(first + 5));
+    let bytes = read_bytes() - before;
+    assert!(bytes < store_bytes / 6, "{bytes} bytes of {store_bytes}");
 }
 
 #[test]
