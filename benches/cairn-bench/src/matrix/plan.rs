@@ -23,7 +23,7 @@ The groups `floods` and `cluster-floods` run once unless --rounds is given.
 Their failures, elections and peak memory are those of the worst round.
 
 The group `kubernetes` runs only if --only names it. It keeps a store of 4 GB
-for each server, and takes about 20 minutes.
+for each server, and takes about an hour.
 
 With its defaults a run takes about 13 minutes. --quick and --full change them.";
 
