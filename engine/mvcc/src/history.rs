@@ -28,7 +28,7 @@ use crate::read::Reader;
 use crate::revision::Revision;
 use crate::trees::{HIST, IDX, damaged};
 
-/// A key that changes more often than this is cheaper to find by a scan, which then shares the work among all its readers.
+/// The keys of a call get this many lookups on average. If that is not enough, those lookups are wasted, and a scan follows.
 const LOOKUPS_PER_KEY_MAX: usize = 16;
 /// A lookup costs about as much as a scan of this many changes.
 const CHANGES_PER_LOOKUP: usize = 8;
