@@ -387,7 +387,8 @@ fn bytes_under(path: &Path) -> u64 {
 /// Returns free ports of loopback. They lie below the range for outgoing connections, so a restarted server finds its
 /// own port free again.
 fn free_ports(count: usize) -> Result<Vec<u16>> {
-    const PORTS: Range<u16> = 10_000..32_000;
+    // The tests choose theirs from 10,000 on, some of them seconds before their servers listen.
+    const PORTS: Range<u16> = 3_000..10_000;
     const ATTEMPTS: u64 = 10_000;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let seed = now.as_nanos() as u64 ^ (u64::from(std::process::id()) << 32);
