@@ -55,7 +55,7 @@ impl TreeSource for View {
 
 /// What a caller needs of each pair of a listing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Listing {
+pub enum ListMode {
     /// The length of the value is enough.
     Sizes,
     Values,
@@ -154,13 +154,13 @@ impl InspectedStore {
         &self,
         keys: &KeyRange,
         revision: i64,
-        listing: Listing,
+        mode: ListMode,
         mut each: impl FnMut(ListedPair<'_>) -> Result<ControlFlow<()>, E>,
     ) -> Result<(), E> {
         let mut walk = KeyWalk::forward(&self.view, keys, self.end_of(revision)?);
         while let Some((key, found)) = walk.next().map_err(OpError::from)? {
             let flow = match found.life {
-                Some(LiveKey { create, version, size, lease }) if listing == Listing::Sizes => {
+                Some(LiveKey { create, version, size, lease }) if mode == ListMode::Sizes => {
                     let kv = KvRef { key, create, modified: found.revision.main, version, value: &[], lease };
                     each(ListedPair { kv, value_bytes: kv.value_len_in_record_of(size) })?
                 }

@@ -95,7 +95,7 @@ pub use {
     hash_slice::SliceHash,
     history::{HistoryBudget, HistoryDone},
     holds::RevisionHold,
-    inspect::{ContentCheck, InspectedStore, ListedPair, Listing},
+    inspect::{ContentCheck, InspectedStore, ListMode, ListedPair},
     kept::ChangeSize,
     keyset::KeySet,
     kv::KvRef,

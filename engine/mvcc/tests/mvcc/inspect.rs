@@ -9,7 +9,7 @@ use bytes::Bytes;
 use cairn_engine::sim::{SimVfs, SplitMix};
 use cairn_engine::{CommitMeta, Db, InstallId, TreeKind};
 use cairn_mvcc::{
-    DeleteOp, InspectedStore, KeyRange, KvRef, ListedPair, Listing, Loader, OpError, PutOp, RangeEnd,
+    DeleteOp, InspectedStore, KeyRange, KvRef, ListMode, ListedPair, Loader, OpError, PutOp, RangeEnd,
     RangeOp, Revision, SCHEMA, StoredChange,
 };
 
@@ -50,8 +50,8 @@ fn pairs(stored: &InspectedStore, keys: &KeyRange, revision: i64) -> Vec<Bytes> 
             messages.push(message);
             Ok::<_, OpError>(ControlFlow::Continue(()))
         };
-        let listing = if with_values { Listing::Values } else { Listing::Sizes };
-        stored.keys(keys, revision, listing, each).expect("reads");
+        let mode = if with_values { ListMode::Values } else { ListMode::Sizes };
+        stored.keys(keys, revision, mode, each).expect("reads");
         assert!(!with_values || messages == pairs);
         pairs = messages;
     }
@@ -185,7 +185,7 @@ fn a_listing_finds_revisions_that_are_older_than_those_in_a_cell() {
             Ok::<_, OpError>(ControlFlow::Continue(()))
         };
         let damaged = InspectedStore::new(world.db().view()).expect("reads");
-        assert!(damaged.keys(&KeyRange::all(), 100, Listing::Sizes, each).is_err());
+        assert!(damaged.keys(&KeyRange::all(), 100, ListMode::Sizes, each).is_err());
         assert_eq!(
             listed,
             pairs(&stored, &KeyRange::all(), 100).len(),

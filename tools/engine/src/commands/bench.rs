@@ -19,7 +19,7 @@ use cairn_engine::io::{Budget, OpenHow, Progress as Step};
 use cairn_engine::wal::{Entry, HardState, LogBase, Record, Wal, WalOptions};
 use cairn_engine::{Db, Error, InstallId, Options};
 use cairn_mvcc::{
-    InspectedStore, KeyRange, ListedPair, Listing, OpError, PutOp, RangeEnd, RangeOp, SCHEMA, Store,
+    InspectedStore, KeyRange, ListMode, ListedPair, OpError, PutOp, RangeEnd, RangeOp, SCHEMA, Store,
 };
 use serde::Serialize;
 
@@ -325,7 +325,7 @@ fn scan(db: &Db, load: &BenchLoad) -> Outcome<PhaseStats> {
     let mut clock = PhaseTimer::new();
     let mut keys = 0;
     let mut bytes = 0;
-    let scanned = stored.keys::<OpError>(&all, 0, Listing::Values, |ListedPair { kv, .. }| {
+    let scanned = stored.keys::<OpError>(&all, 0, ListMode::Values, |ListedPair { kv, .. }| {
         keys += 1;
         bytes += (kv.key.len() + kv.value.len()) as u64;
         progress.tick(1);

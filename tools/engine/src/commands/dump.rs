@@ -9,7 +9,7 @@
 use std::cell::Cell;
 use std::ops::ControlFlow;
 
-use cairn_mvcc::{InspectedStore, ListedPair, Listing, Revision, StoredChange};
+use cairn_mvcc::{InspectedStore, ListMode, ListedPair, Revision, StoredChange};
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
@@ -70,7 +70,7 @@ pub(crate) fn each_key(
     contents: &mut MemberContents,
     at: Option<i64>,
     prefix: &[u8],
-    listing: Listing,
+    mode: ListMode,
     mut each: impl FnMut(ListedPair<'_>) -> Outcome<ControlFlow<()>>,
 ) -> Outcome<()> {
     let moved = Cell::new(0);
@@ -79,7 +79,7 @@ pub(crate) fn each_key(
     contents.follow(&moved, |stored: &InspectedStore| {
         let revision = *revision.get_or_insert(stored.revision());
         readable(stored, revision)?;
-        stored.keys::<StepError>(&range(prefix, from.clone()), revision, listing, |listed| {
+        stored.keys::<StepError>(&range(prefix, from.clone()), revision, mode, |listed| {
             let flow = each(listed)?;
             from = after(listed.kv.key);
             moved.set(moved.get() + 1);
@@ -125,8 +125,8 @@ fn keys(
     let mut lines = 0;
     let mut progress = None;
     if limited(args, lines).is_continue() {
-        let listing = if args.values { Listing::Values } else { Listing::Sizes };
-        let listed = each_key(contents, args.at, prefix, listing, |listed| {
+        let mode = if args.values { ListMode::Values } else { ListMode::Sizes };
+        let listed = each_key(contents, args.at, prefix, mode, |listed| {
             let ListedPair { kv, value_bytes } = listed;
             if output.json {
                 output.json(&PairJson { listed, value: args.values })?;
@@ -213,7 +213,7 @@ fn tree(
     // The prefixes of the last key, as places in `branches`.
     let mut open = vec![0];
     let mut progress = Progress::new("counting", ProgressUnit::Things("keys"), 0);
-    let counted = each_key(contents, args.at, prefix, Listing::Sizes, |ListedPair { kv, value_bytes }| {
+    let counted = each_key(contents, args.at, prefix, ListMode::Sizes, |ListedPair { kv, value_bytes }| {
         let ends: Vec<usize> =
             args.levels.ends(kv.key).into_iter().filter(|end| *end > prefix.len()).collect();
         let same =

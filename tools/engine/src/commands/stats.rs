@@ -11,7 +11,7 @@ use std::ops::ControlFlow;
 use cairn_engine::inspect::{Findings, Store};
 use cairn_engine::tree::TreeStats;
 use cairn_engine::{Error, Schema};
-use cairn_mvcc::{ListedPair, Listing};
+use cairn_mvcc::{ListMode, ListedPair};
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
@@ -173,7 +173,7 @@ fn prefixes(
             change(&mut others);
         }
     };
-    each_key(contents, None, prefix, Listing::Sizes, |ListedPair { kv, value_bytes }| {
+    each_key(contents, None, prefix, ListMode::Sizes, |ListedPair { kv, value_bytes }| {
         add(kv.key, &|sums| {
             sums.keys += 1;
             sums.live_bytes += (kv.key.len() + value_bytes) as u64;

@@ -331,7 +331,7 @@ fn no_command_reads_a_store_of_small_pairs_many_times_over() {
 #[test]
 fn a_store_that_fits_no_cache_is_read_at_most_twice() {
     use cairn_engine::inspect::{Findings, Store};
-    use cairn_mvcc::{InspectedStore, KeyRange, Listing, OpError, Revision, SCHEMA};
+    use cairn_mvcc::{InspectedStore, KeyRange, ListMode, OpError, Revision, SCHEMA};
     use std::ops::ControlFlow::{self, Break, Continue};
 
     let dir = tempfile::tempdir().expect("a directory");
@@ -372,19 +372,19 @@ fn a_store_that_fits_no_cache_is_read_at_most_twice() {
     let store = Store::open(&crate::world::vfs(), dir.path(), SCHEMA).expect("it opens");
     store.cache_lookups(store_bytes as usize / 3);
     let stored = InspectedStore::new(store.view()).expect("it reads");
-    let list = |revision, listing, flow: ControlFlow<()>| {
+    let list = |revision, mode, flow: ControlFlow<()>| {
         let store = Store::open(&crate::world::vfs(), dir.path(), SCHEMA).expect("it opens");
         store.cache_lookups(store_bytes as usize / 3);
         let stored = InspectedStore::new(store.view()).expect("it reads");
-        stored.keys::<OpError>(&KeyRange::all(), revision, listing, |_| Ok(flow)).expect("it reads");
+        stored.keys::<OpError>(&KeyRange::all(), revision, mode, |_| Ok(flow)).expect("it reads");
     };
-    expect_reads("a list", 40, &mut || list(0, Listing::Sizes, Continue(())));
-    expect_reads("a list of one value", 10, &mut || list(0, Listing::Values, Break(())));
-    expect_reads("a list with values", 200, &mut || list(0, Listing::Values, Continue(())));
+    expect_reads("a list", 40, &mut || list(0, ListMode::Sizes, Continue(())));
+    expect_reads("a list of one value", 10, &mut || list(0, ListMode::Values, Break(())));
+    expect_reads("a list with values", 200, &mut || list(0, ListMode::Values, Continue(())));
     expect_reads("a list of older revisions", 200, &mut || {
-        list(older_revision, Listing::Sizes, Continue(()))
+        list(older_revision, ListMode::Sizes, Continue(()))
     });
-    expect_reads("a list of older values", 200, &mut || list(older_revision, Listing::Values, Continue(())));
+    expect_reads("a list of older values", 200, &mut || list(older_revision, ListMode::Values, Continue(())));
     for revision in [stored.revision(), older_revision] {
         let mut keys = 0;
         expect_reads("an export", 100, &mut || {
@@ -423,7 +423,7 @@ fn far_revisions_and_a_key_that_changes_often_cost_no_more_reads() {
     use cairn_engine::inspect::Store;
     use cairn_engine::{Db, InstallId, Options};
     use cairn_mvcc::{
-        InspectedStore, KeyRange, KvRef, Listing, Loader, OpError, Revision, SCHEMA, StoredChange,
+        InspectedStore, KeyRange, KvRef, ListMode, Loader, OpError, Revision, SCHEMA, StoredChange,
     };
 
     let dir = tempfile::tempdir().expect("a directory");
@@ -448,7 +448,7 @@ fn far_revisions_and_a_key_that_changes_often_cost_no_more_reads() {
 
     let before = read_bytes();
     let each = |_: cairn_mvcc::ListedPair<'_>| Ok::<_, OpError>(std::ops::ControlFlow::Continue(()));
-    stored.keys(&KeyRange::all(), 0, Listing::Values, each).expect("it reads");
+    stored.keys(&KeyRange::all(), 0, ListMode::Values, each).expect("it reads");
     let pair = stored.get(b"hot", first + 5).expect("it reads").expect("it exists");
     assert_eq!(KvRef::decode(&pair).map(|kv| kv.modified), Some(first + 5));
     let bytes = read_bytes() - before;
