@@ -304,7 +304,6 @@ async fn prepare_for_clients(
     }
     defragment_if_worth_it(options, member).await;
     member.set_watch_gathering(options.flags.gather_revisions);
-    member.set_write_gathering(options.flags.gather_writes);
     member.set_event_bytes_max(api.budget().event_bytes());
     Ok(())
 }

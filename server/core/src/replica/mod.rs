@@ -135,6 +135,8 @@ pub struct Replica<W, R> {
     handover: Option<HandoverReason>,
     proposals: PendingProposals<W>,
     gathered: ProposalBuffer<W>,
+    /// Proposals may wait in `gathered` for the commit of the entries before them.
+    is_gathering: bool,
     in_sync: VecDeque<InSync>,
     backlog: ApplyBacklog<W>,
     /// Memory for the entries of the next Ready.
@@ -241,6 +243,7 @@ impl<W, R> Replica<W, R> {
             handover: None,
             proposals: PendingProposals::new(config.election_ticks),
             gathered: ProposalBuffer::default(),
+            is_gathering: true,
             in_sync: VecDeque::new(),
             backlog: ApplyBacklog::new(),
             spare_entries: Vec::new(),
@@ -279,6 +282,11 @@ impl<W, R> Replica<W, R> {
     /// and then calls [`Replica::settle`].
     pub fn read_log_in_background(&mut self, spawn: impl Fn(LogRead) + Send + 'static) {
         self.node.mut_store().fetcher = Some(EntryFetcher::new(Box::new(spawn)).into());
+    }
+
+    /// Sets whether a leader holds proposals back until the entries before them are committed. At first it does.
+    pub fn set_gathering(&mut self, is_on: bool) {
+        self.is_gathering = is_on;
     }
 
     /// Sets the Unix time that this member writes into the Raft log while it leads. See [`crate::timeline`].

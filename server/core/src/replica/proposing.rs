@@ -106,7 +106,8 @@ impl<W, R> Replica<W, R> {
         let raft = &self.node.raft;
         let has_followers = raft.prs().iter().nth(1).is_some();
         let on_their_way = raft.raft_log.committed < raft.raft_log.last_index();
-        let Some(mut due) = self.gathered.take_due(now_ms, has_followers && on_their_way) else { return };
+        let awaits_commit = self.is_gathering && has_followers && on_their_way;
+        let Some(mut due) = self.gathered.take_due(now_ms, awaits_commit) else { return };
         self.stamp(due.own.first_mut().map(|proposal| &mut proposal.data), effects);
         // This member's own proposals go first, because `append` pairs the contexts with the first entries.
         let mut own = due.own.drain(..);

@@ -7,7 +7,7 @@
 //!           answers. So a client that has its answer finds its write wherever it looks.
 //! Never     holds Raft back: its queue takes every committed entry, and admission bounds their size.
 
-use super::gather::is_small_batch;
+use super::is_small_batch;
 use crate::{
     peer::replication::membership::update_cluster,
     service::authorizer::cancel_reason,

@@ -9,7 +9,7 @@
 //!
 //! | name | does | never |
 //! |---|---|---|
-//! | replica | runs Raft and its ticks, gathers writes, appends to the WAL | applies, or waits for a disk |
+//! | replica | runs Raft and its ticks, appends to the WAL | applies, or waits for a disk |
 //! | log | writes and syncs what was appended | delays a batch: the next one forms during the sync |
 //! | state | applies committed entries, revokes leases, begins purges | holds Raft or the WAL back |
 //! | checkpointer | folds the overlay, purges, prepares and releases WAL segments, scrubs | holds up other threads |
@@ -33,7 +33,6 @@
 
 pub(crate) mod apply;
 pub(crate) mod first_election;
-mod gather;
 pub(crate) mod linearizer;
 pub(crate) mod log;
 pub(crate) mod outcome;
@@ -42,3 +41,13 @@ pub(crate) mod priority;
 pub(crate) mod proposer;
 pub(crate) mod replica;
 pub(crate) mod reverted;
+
+/// A thread carries a batch with at most this many parts and bytes through the next stage itself. It hands a larger one
+/// over, so that the stages work side by side.
+const SMALL_BATCH_PARTS: usize = 8;
+const SMALL_BATCH_BYTES: usize = 128 << 10;
+
+/// Returns whether a batch whose parts have these sizes is small.
+fn is_small_batch(mut sizes: impl Iterator<Item = usize>) -> bool {
+    sizes.by_ref().take(SMALL_BATCH_PARTS).sum::<usize>() <= SMALL_BATCH_BYTES && sizes.next().is_none()
+}

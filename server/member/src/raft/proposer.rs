@@ -257,7 +257,8 @@ impl Proposer {
             return Err(RETRY_ELSEWHERE);
         };
         let write = PendingWrite::begin();
-        if self.expects_other_proposals() {
+        // A yield costs a look at the sockets and another turn of the connection, which a lone write is spared.
+        if !self.admission.writes_come_alone() {
             // Other tasks that are ready on this thread propose first: one turn and one sync then serve all of them.
             tokio::task::yield_now().await;
         }
@@ -271,12 +272,6 @@ impl Proposer {
             Ok(result) => self.finish(write, result.ok(), started),
             Err(_) => Err(self.timed_out(started)),
         }
-    }
-
-    /// Returns whether a proposal should let others go first. That costs a look at the sockets and another turn of its
-    /// connection. It gains nothing while writes come alone, or while the leader holds each for the next batch.
-    fn expects_other_proposals(&self) -> bool {
-        !self.admission.writes_come_alone() && !self.cluster.raft.is_gathering.load(Ordering::Relaxed)
     }
 
     /// Records the outcome of a write, and adds the cause to a timeout. There is no result if the member has ended and

@@ -8,7 +8,7 @@
 //! Never     waits for another stage.
 
 use super::{
-    gather::{WriteGatherer, is_small_batch},
+    is_small_batch,
     reverted::{RevertGuard, name_history},
 };
 use crate::{
@@ -24,7 +24,7 @@ use cairn_core::{
     buffers::{append_moving, clear_for_reuse},
     replica::{
         Effects, Health, HostStatus, Input, Leadership, Proposal, Replica,
-        message::{CommitMark, MessageKind, PeerEntry, PeerMessage},
+        message::{CommitMark, MessageKind, PeerMessage},
     },
 };
 use cairn_engine::failpoints::{self, failpoint};
@@ -60,10 +60,6 @@ struct ReplicaStage {
     messages: Vec<ReplicaMessage>,
     /// It is empty, and keeps the memory of the last turn for the next one.
     spare_batch: InputBatch,
-    gatherer: WriteGatherer,
-    /// Proposals that wait for the next batch: this member's own, and messages with those of other members.
-    proposals: Vec<Proposal<LocalProposal>>,
-    forwarded: Vec<ReplicaInput>,
     effects: MemberEffects,
     revert_guard: RevertGuard,
 }
@@ -94,7 +90,8 @@ impl InputBatch {
     }
 }
 
-pub(crate) fn start(shared: &Arc<SharedState>, replica: MemberReplica) {
+pub(crate) fn start(shared: &Arc<SharedState>, mut replica: MemberReplica) {
+    replica.set_gathering(shared.options.flags.gather_writes);
     let life = shared.life.clone();
     let tick = Duration::from_millis(shared.options.heartbeat_ms);
     let next_tick = Instant::now() + tick;
@@ -107,9 +104,6 @@ pub(crate) fn start(shared: &Arc<SharedState>, replica: MemberReplica) {
         health: Health::Healthy,
         messages: Vec::new(),
         spare_batch: InputBatch::default(),
-        gatherer: WriteGatherer::new(Instant::now()),
-        proposals: Vec::new(),
-        forwarded: Vec::new(),
         effects: Effects::default(),
         revert_guard: RevertGuard::default(),
     };
@@ -132,7 +126,6 @@ impl Stage for ReplicaStage {
                 .inputs
                 .retain(|input| !matches!(input, Input::Received(message) if begins_campaign(message)));
         }
-        self.gather(now, &mut batch);
         time_batch(&self.shared, &self.replica, &batch, now, self.next_tick + self.tick);
         self.replica.set_time(wall_s().cast_signed());
         self.take_in(now, now_ms, &mut batch);
@@ -151,7 +144,7 @@ impl Stage for ReplicaStage {
             return NextTurn::Never;
         }
         let due = self.replica.due_ms().map(|ms| self.shared.clock.instant_at(ms));
-        NextTurn::At(due.into_iter().chain(self.gatherer.deadline()).fold(self.next_tick, Instant::min))
+        NextTurn::At(due.map_or(self.next_tick, |due| due.min(self.next_tick)))
     }
 }
 
@@ -178,26 +171,6 @@ impl ReplicaStage {
             && !self.replica.may_send_mark()
             // A failpoint may sleep.
             && !failpoints::any_set()
-    }
-
-    /// Keeps the proposals of a batch back while they should wait, and adds those that have waited enough.
-    fn gather(&mut self, now: Instant, batch: &mut InputBatch) {
-        if self.replica.leadership().leads && self.shared.raft.gathers_writes.load(Ordering::Relaxed) {
-            batch.proposals.iter().for_each(|proposal| self.gatherer.add(now, proposal.data.len()));
-            for input in batch.inputs.extract_if(.., |input| !forwarded_entries(input).is_empty()) {
-                for entry in forwarded_entries(&input) {
-                    self.gatherer.add(now, entry.data.len());
-                }
-                self.forwarded.push(input);
-            }
-        }
-        append_moving(&mut self.proposals, std::mem::take(&mut batch.proposals));
-        let must_wait = self.gatherer.should_wait(now);
-        self.shared.raft.is_gathering.store(self.gatherer.is_steady(), Ordering::Relaxed);
-        if !must_wait {
-            batch.proposals = std::mem::take(&mut self.proposals);
-            batch.inputs.splice(..0, self.forwarded.drain(..));
-        }
     }
 
     /// Gives the replica the inputs of a batch, and a tick if one is due.
@@ -277,7 +250,7 @@ impl ReplicaStage {
         for removed in shared.cluster.removals.durable(LogIndex(replica.durable_commit())) {
             shared.peers.notify_removed(removed);
         }
-        shared.raft.proposals.store((replica.proposals() + self.proposals.len()) as u64, Ordering::Relaxed);
+        shared.raft.proposals.store(replica.proposals() as u64, Ordering::Relaxed);
     }
 
     fn publish_health(&mut self) {
@@ -303,8 +276,7 @@ impl ReplicaStage {
         // The queue is closed first, so no proposal can come behind the last drain and stay without an answer.
         queues.replica.close();
         queues.replica.drain(&mut self.messages);
-        let unseen =
-            self.proposals.drain(..).chain(sort(&mut self.messages, InputBatch::default()).proposals);
+        let unseen = sort(&mut self.messages, InputBatch::default()).proposals.into_iter();
         self.effects.refused.extend(unseen.map(|proposal| (proposal.carried, RETRY_ELSEWHERE)));
         self.replica.drain(&mut self.effects);
         perform(&self.shared, &mut self.effects);
@@ -326,14 +298,6 @@ fn host_status(shared: &SharedState, tick_delay: Duration) -> HostStatus {
         has_hung_write: shared.disk.log_write.hangs(),
         connected_voters: voters.into_iter().filter(is_connected).count(),
         tick_ms: shared.options.heartbeat_ms,
-    }
-}
-
-/// Returns the entries that another member proposes with this input.
-fn forwarded_entries(input: &ReplicaInput) -> &[PeerEntry] {
-    match input {
-        Input::Received(message) if message.kind() == Some(MessageKind::Propose) => &message.entries,
-        _ => &[],
     }
 }
 

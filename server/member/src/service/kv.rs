@@ -21,10 +21,7 @@ use cairn_core::{
 use cairn_engine::rechecking;
 use cairn_mvcc::{OpError, Pairs, RangeParts, Reader, TxnDone};
 use cairn_proto::{errors, etcdserverpb as pb, serve};
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Instant,
-};
+use std::{sync::Arc, time::Instant};
 
 impl Member {
     /// Answers a whole range at once. This is for callers that expect few pairs.
@@ -260,11 +257,6 @@ impl Member {
     /// Returns why a proposal from the time `started` is late.
     pub fn timeout_error(&self, started: Instant) -> RpcError {
         self.shared.cluster.timeout_error(&self.shared.options, started)
-    }
-
-    /// Lets this member, while it leads, hold writes back for a moment so that they share a sync.
-    pub fn set_write_gathering(&self, is_on: bool) {
-        self.shared.raft.gathers_writes.store(is_on, Ordering::Relaxed);
     }
 
     /// Runs a long read, which gets the caller's current permissions.

@@ -46,10 +46,6 @@ pub(crate) struct RaftStatus {
     /// This member leads alone and has applied the first entry of its term. Nothing newer exists than what it has
     /// applied, so a linearizable read needs no round.
     pub reads_alone: AtomicBool,
-    /// A leader may let writes wait for the next batch.
-    pub gathers_writes: AtomicBool,
-    /// Writes come in a steady stream, and the leader holds each until the next batch is due.
-    pub is_gathering: AtomicBool,
     pub syncs: Mutex<RecentSyncs>,
     pub leader_changes: AtomicU64,
     pub proposals: AtomicU64,
