@@ -197,31 +197,30 @@ fn users() -> Vec<Row> {
     let key = perm.key.clone();
     let range_end = perm.range_end.clone();
     let grant = pb::AuthRoleGrantPermissionRequest { name: name(), perm: Some(perm) };
-    // After each change, the server publishes all users and roles again, for all threads that accept requests.
     let all = With("users and roles");
     vec![
         row("Auth/AuthStatus", "", Not, pb::AuthStatusRequest {}),
         row("Auth/Authenticate", "", Not, login),
-        row("Auth/UserAdd", "", all, add),
+        row("Auth/UserAdd", "", Not, add),
         row("Auth/UserGet", "", Not, pb::AuthUserGetRequest { name: name() }),
         row("Auth/UserList", "", all, pb::AuthUserListRequest {}),
-        row("Auth/UserChangePassword", "", all, change),
-        row("Auth/RoleAdd", "", all, pb::AuthRoleAddRequest { name: name() }),
+        row("Auth/UserChangePassword", "", Not, change),
+        row("Auth/RoleAdd", "", Not, pb::AuthRoleAddRequest { name: name() }),
         row("Auth/RoleGet", "", Not, pb::AuthRoleGetRequest { role: role() }),
         row("Auth/RoleList", "", all, pb::AuthRoleListRequest {}),
-        row("Auth/RoleGrantPermission", "", all, grant),
-        row("Auth/UserGrantRole", "", all, pb::AuthUserGrantRoleRequest { user: user(), role: role() }),
+        row("Auth/RoleGrantPermission", "", Not, grant),
+        row("Auth/UserGrantRole", "", Not, pb::AuthUserGrantRoleRequest { user: user(), role: role() }),
         row(
             "Auth/RoleRevokePermission",
             "",
-            all,
+            Not,
             pb::AuthRoleRevokePermissionRequest { role: role(), key, range_end },
         ),
-        row("Auth/UserRevokeRole", "", all, pb::AuthUserRevokeRoleRequest { name: name(), role: role() }),
-        row("Auth/RoleDelete", "", all, pb::AuthRoleDeleteRequest { role: role() }),
-        row("Auth/UserDelete", "", all, pb::AuthUserDeleteRequest { name: name() }),
+        row("Auth/UserRevokeRole", "", Not, pb::AuthUserRevokeRoleRequest { name: name(), role: role() }),
+        row("Auth/RoleDelete", "", Not, pb::AuthRoleDeleteRequest { role: role() }),
+        row("Auth/UserDelete", "", Not, pb::AuthUserDeleteRequest { name: name() }),
         row("Auth/AuthEnable", "again", Not, pb::AuthEnableRequest {}),
-        row("Auth/AuthDisable", "", all, pb::AuthDisableRequest {}),
+        row("Auth/AuthDisable", "", Not, pb::AuthDisableRequest {}),
     ]
 }
 

@@ -7,7 +7,6 @@
 //! Never     changes users or permissions: the state does, and publishes the result here.
 
 use super::{Auth, EndedTokens, tokens::Tokens};
-use crate::scanned;
 use parking_lot::RwLock;
 use std::sync::{
     Arc,
@@ -35,7 +34,6 @@ impl AuthCell {
 
     /// Replaces the published users and permissions.
     pub fn publish(&self, auth: Auth) {
-        scanned::add(auth.len());
         let enabled = auth.enabled();
         *self.auth.write() = Arc::new(auth);
         self.enabled.store(enabled, Ordering::Relaxed);

@@ -25,10 +25,8 @@ use command::AuthCommand;
 use needs::Grants;
 use prost::Message;
 use rights::Rights;
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, OnceLock},
-};
+use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
+use std::sync::{Arc, OnceLock};
 
 /// The name of the user, and of the role, with all permissions.
 pub const ROOT: &str = "root";
@@ -40,13 +38,18 @@ pub struct Identity {
     pub revision: u64,
 }
 
-/// The users, the roles, and whether authentication is on. Clones share the records.
+/// The users, the roles, and whether authentication is on.
+///
+/// Each change is published as a clone, while requests in flight keep the one before. The maps are persistent, so a
+/// clone copies nothing, and a change copies one path of a tree.
 #[derive(Clone, Debug)]
 pub struct Auth {
     enabled: bool,
     revision: u64,
-    users: BTreeMap<String, Arc<Account>>,
-    roles: BTreeMap<String, Arc<Role>>,
+    users: RedBlackTreeMapSync<String, Account>,
+    roles: RedBlackTreeMapSync<String, Role>,
+    /// The name of each role with that of each user who has it. It follows from `users`.
+    holders: RedBlackTreeSetSync<(String, String)>,
 }
 
 /// A user, and the permissions that follow from the records.
@@ -55,12 +58,6 @@ struct Account {
     user: User,
     /// Computed at the first use.
     rights: OnceLock<Rights>,
-}
-
-impl Account {
-    fn new(user: User) -> Arc<Account> {
-        Arc::new(Account { user, rights: OnceLock::new() })
-    }
 }
 
 /// A record to write to the tree of auth records.
@@ -108,7 +105,13 @@ pub struct BadRecord(String);
 impl Default for Auth {
     /// Returns the state of a fresh store (AU-4).
     fn default() -> Auth {
-        Auth { enabled: false, revision: 1, users: BTreeMap::new(), roles: BTreeMap::new() }
+        Auth {
+            enabled: false,
+            revision: 1,
+            users: RedBlackTreeMapSync::new_sync(),
+            roles: RedBlackTreeMapSync::new_sync(),
+            holders: RedBlackTreeSetSync::new_sync(),
+        }
     }
 }
 
@@ -128,10 +131,10 @@ impl Auth {
             self.revision = revision;
         } else if let Some(user) = key.strip_prefix(USER_PREFIX) {
             let record = User::decode(value.clone()).map_err(bad)?;
-            self.users.insert(name(user)?, Account::new(record));
+            self.set_user(name(user)?, record);
         } else if let Some(role) = key.strip_prefix(ROLE_PREFIX) {
             let record = Role::decode(value.clone()).map_err(bad)?;
-            self.roles.insert(name(role)?, Arc::new(record));
+            self.roles.insert_mut(name(role)?, record);
         } else {
             return Err(BadRecord(format!("key {:?}", key.escape_ascii().to_string())));
         }
@@ -144,11 +147,6 @@ impl Auth {
 
     pub fn revision(&self) -> u64 {
         self.revision
-    }
-
-    /// Returns the number of users and roles.
-    pub(super) fn len(&self) -> usize {
-        self.users.len() + self.roles.len()
     }
 
     // ---- checks ----
@@ -246,7 +244,7 @@ impl Auth {
 
     pub fn user_list(&self, by: Option<&Identity>) -> Result<Vec<String>, RpcError> {
         self.check_root(by)?;
-        scanned::add(self.users.len());
+        scanned::add(self.users.size());
         Ok(self.users.keys().cloned().collect())
     }
 
@@ -271,7 +269,7 @@ impl Auth {
 
     pub fn role_list(&self, by: Option<&Identity>) -> Result<Vec<String>, RpcError> {
         self.check_root(by)?;
-        scanned::add(self.roles.len());
+        scanned::add(self.roles.size());
         Ok(self.roles.keys().cloned().collect())
     }
 
@@ -350,7 +348,8 @@ impl Auth {
         if self.enabled && name == ROOT {
             return Err(errors::INVALID_AUTH_MGMT);
         }
-        self.users.remove(name).ok_or(errors::USER_NOT_FOUND)?;
+        self.user(name)?;
+        self.remove_user(name);
         let change = self.bumped(vec![RecordWrite { key: user_key(name), value: None }]);
         Ok(AuthChange { tokens: EndedTokens::Of(name.to_owned()), ..change })
     }
@@ -410,7 +409,8 @@ impl Auth {
         if self.enabled && name == ROOT {
             return Err(errors::INVALID_AUTH_MGMT);
         }
-        self.roles.remove(name).ok_or(errors::ROLE_NOT_FOUND)?;
+        self.role(name)?;
+        self.roles.remove_mut(name);
         let mut writes = vec![RecordWrite { key: role_key(name), value: None }];
         for mut user in self.holders(name) {
             user.roles.retain(|role| role != name);
@@ -459,18 +459,20 @@ impl Auth {
     }
 
     fn user(&self, name: &str) -> Result<&Account, RpcError> {
-        self.users.get(name).map(|account| &**account).ok_or(errors::USER_NOT_FOUND)
+        self.users.get(name).ok_or(errors::USER_NOT_FOUND)
     }
 
     fn role(&self, name: &str) -> Result<&Role, RpcError> {
-        self.roles.get(name).map(|role| &**role).ok_or(errors::ROLE_NOT_FOUND)
+        self.roles.get(name).ok_or(errors::ROLE_NOT_FOUND)
     }
 
     /// Returns the users that have a role.
     fn holders(&self, role: &str) -> Vec<User> {
-        scanned::add(self.users.len());
-        let users = self.users.values().map(|account| &account.user);
-        users.filter(|user| user.roles.iter().any(|held| held == role)).cloned().collect()
+        let pairs = self.holders.range((role.to_owned(), String::new())..);
+        let names = pairs.take_while(|(held, _)| held == role).map(|(_, user)| user);
+        let users: Vec<User> = names.map(|name| self.users[name].user.clone()).collect();
+        scanned::add(users.len());
+        users
     }
 
     /// Drops the cached permissions of all users that have a role. The next use computes them again.
@@ -483,14 +485,33 @@ impl Auth {
     fn put_user(&mut self, user: User) -> RecordWrite {
         let name = String::from_utf8_lossy(&user.name).into_owned();
         let write = RecordWrite { key: user_key(&name), value: Some(user.encode_to_vec().into()) };
-        self.users.insert(name, Account::new(user));
+        self.set_user(name, user);
         write
+    }
+
+    fn set_user(&mut self, name: String, user: User) {
+        let roles_before = self.users.get(&name).map_or(&[][..], |account| &account.user.roles);
+        if roles_before != user.roles {
+            self.remove_user(&name);
+            for role in &user.roles {
+                self.holders.insert_mut((role.clone(), name.clone()));
+            }
+        }
+        self.users.insert_mut(name, Account { user, rights: OnceLock::new() });
+    }
+
+    fn remove_user(&mut self, name: &str) {
+        let Some(account) = self.users.get(name) else { return };
+        for role in &account.user.roles {
+            self.holders.remove_mut(&(role.clone(), name.to_owned()));
+        }
+        self.users.remove_mut(name);
     }
 
     fn put_role(&mut self, role: Role) -> RecordWrite {
         let name = String::from_utf8_lossy(&role.name).into_owned();
         let write = RecordWrite { key: role_key(&name), value: Some(role.encode_to_vec().into()) };
-        self.roles.insert(name, Arc::new(role));
+        self.roles.insert_mut(name, role);
         write
     }
 
@@ -521,4 +542,22 @@ fn role_key(name: &str) -> Vec<u8> {
 /// Decodes a hash from a request: base64 with padding. Returns etcd's error for other text.
 fn hash_of(base64: &str) -> Result<Bytes, RpcError> {
     command::decode_base64(base64).map(Bytes::from).ok_or(errors::NO_PASSWORD_USER)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_copies_no_other_user_of_a_published_clone() {
+        let mut auth = Auth::default();
+        let add = |auth: &mut Auth, name: &str| {
+            auth.put_user(User { name: name.to_owned().into(), ..User::default() });
+        };
+        (0..1000).for_each(|number| add(&mut auth, &format!("user-{number}")));
+        let published = auth.clone();
+        add(&mut auth, "user-500");
+        let is_copied = |name: &&String| !std::ptr::eq(&published.users[*name], &auth.users[*name]);
+        assert_eq!(Vec::from_iter(published.users.keys().filter(is_copied)), ["user-500"]);
+    }
 }

@@ -17,7 +17,7 @@ impl Auth {
 
     /// Returns all roles, sorted by name.
     pub fn roles(&self) -> impl Iterator<Item = &Role> {
-        self.roles.values().map(|role| &**role)
+        self.roles.values()
     }
 }
 
