@@ -347,7 +347,12 @@ impl<'s> Batch<'s> {
     /// Writes a put. Its lease was checked.
     pub(crate) fn write_put(&mut self, op: &PutOp) -> Result<PutDone, OpError> {
         let found = self.trees().get(&IDX, &op.key)?;
-        let before = found.as_deref().map(cell_of).transpose()?;
+        self.write_put_over(op, found.as_deref())
+    }
+
+    /// Does the same for a caller that has the key's present index cell.
+    pub(crate) fn write_put_over(&mut self, op: &PutOp, cell: Option<&[u8]>) -> Result<PutDone, OpError> {
+        let before = cell.map(cell_of).transpose()?;
         let life = before.and_then(|cell| cell.life);
         let keeps = op.value.is_none() || op.lease.is_none();
         if keeps || op.prev_kv {

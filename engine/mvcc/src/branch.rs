@@ -7,7 +7,7 @@
 
 use cairn_engine::Result;
 
-use crate::compares::{first_failure, first_failures};
+use crate::compares::{ComparedCell, first_failure, first_failures};
 use crate::index::TreeSource;
 use crate::ops::{Compare, Op, TxnOp};
 use crate::outcome::{OpError, check_revision};
@@ -20,6 +20,8 @@ pub(crate) struct ChosenBranch<'t> {
     pub(crate) nested: Vec<ChosenBranch<'t>>,
     /// The number of compares that decided the choice: all up to the first failure.
     compared: u64,
+    /// A cell from before the transaction. Only the outermost branch has one.
+    pub(crate) known: Option<ComparedCell<'t>>,
 }
 
 impl<'t> ChosenBranch<'t> {
@@ -29,7 +31,7 @@ impl<'t> ChosenBranch<'t> {
         let succeeded = failed.is_none();
         let ops = if succeeded { &txn.success } else { &txn.failure };
         let compared = failed.map_or(txn.compares.len(), |position| position + 1) as u64;
-        ChosenBranch { succeeded, ops, nested: Vec::new(), compared }
+        ChosenBranch { succeeded, ops, nested: Vec::new(), compared, known: None }
     }
 
     /// Returns the number of evaluated compares on all levels.
@@ -60,8 +62,8 @@ impl<'t> ChosenBranch<'t> {
 /// Chooses the branches of all levels from the state at `at`. Walks over the keys at most twice: once for the
 /// outermost compares, and once for all others.
 pub(crate) fn choose<'t, T: TreeSource>(trees: &T, txn: &'t TxnOp, at: Revision) -> Result<ChosenBranch<'t>> {
-    let failed = first_failure(trees, &txn.compares, at)?;
-    let mut branch = ChosenBranch::new(txn, failed);
+    let (failed, known) = first_failure(trees, &txn.compares, at)?;
+    let mut branch = ChosenBranch { known, ..ChosenBranch::new(txn, failed) };
     let mut lists = Vec::new();
     collect(branch.ops, &mut lists);
     if !lists.is_empty() {

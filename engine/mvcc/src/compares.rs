@@ -14,24 +14,32 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
-use cairn_engine::Result;
+use cairn_engine::{Result, Value};
 
 use crate::cell::LiveKey;
-use crate::index::{KeyVersion, KeyWalk, TreeSource, find, record_at};
+use crate::index::{KeyVersion, KeyWalk, TreeSource, cell_of, record_at, resolve};
 use crate::kv::{KvRef, pair_of};
 use crate::ops::{Compare, CompareResult, CompareTarget, KeyRange, RangeEnd};
 use crate::revision::Revision;
+use crate::trees::IDX;
 
 const NOTHING: KvRef<'static> = KvRef { key: &[], create: 0, modified: 0, version: 0, value: &[], lease: 0 };
 
-/// Returns the index of the first failing compare, or `None` if all of them hold.
-pub(crate) fn first_failure<T: TreeSource>(
+/// The index cell that a compare has looked up. The usual transaction goes on to put that key.
+pub(crate) struct ComparedCell<'c> {
+    pub(crate) key: &'c [u8],
+    pub(crate) cell: Option<Value>,
+}
+
+/// Returns the index of the first failing compare, or `None` if all of them hold. Also returns the last cell that it
+/// has looked up, unless a compare is of an interval.
+pub(crate) fn first_failure<'c, T: TreeSource>(
     trees: &T,
-    list: &[Compare],
+    list: &'c [Compare],
     at: Revision,
-) -> Result<Option<usize>> {
+) -> Result<(Option<usize>, Option<ComparedCell<'c>>)> {
     if list.iter().any(is_ranged) {
-        return Ok(first_failures(trees, &[list], at)?[0]);
+        return Ok((first_failures(trees, &[list], at)?[0], None));
     }
     first_single_failure(trees, list, at)
 }
@@ -48,7 +56,8 @@ pub(crate) fn first_failures<T: TreeSource>(
 ) -> Result<Vec<Option<usize>>> {
     let mut failures = Vec::with_capacity(lists.len());
     for list in lists {
-        failures.push(first_single_failure(trees, list, at)?);
+        let (failure, _) = first_single_failure(trees, list, at)?;
+        failures.push(failure);
     }
     if !lists.iter().any(|list| list.iter().any(is_ranged)) {
         return Ok(failures);
@@ -56,21 +65,33 @@ pub(crate) fn first_failures<T: TreeSource>(
     CompareSweep::new(lists, failures).run(trees, at)
 }
 
-/// Returns the first failing compare, among the compares of a single key.
-fn first_single_failure<T: TreeSource>(trees: &T, list: &[Compare], at: Revision) -> Result<Option<usize>> {
+/// Does what [`first_failure`] does, for the compares of a single key.
+fn first_single_failure<'c, T: TreeSource>(
+    trees: &T,
+    list: &'c [Compare],
+    at: Revision,
+) -> Result<(Option<usize>, Option<ComparedCell<'c>>)> {
+    let mut last = None;
     for (position, compare) in list.iter().enumerate() {
-        if compare.keys.end != RangeEnd::Single {
+        if is_ranged(compare) {
             continue;
         }
-        let holds = match find(trees, &compare.keys.key, at)? {
+        let key = &compare.keys.key[..];
+        let cell = trees.get(&IDX, key)?;
+        let found = match &cell {
+            Some(cell) => resolve(trees, key, &cell_of(cell)?, at)?,
+            None => None,
+        };
+        let holds = match found {
             None => holds_without_key(compare),
             Some(found) => with_pair(trees, found, reads_value(compare), |kv| holds_for(compare, kv))?,
         };
+        last = Some(ComparedCell { key, cell });
         if !holds {
-            return Ok(Some(position));
+            return Ok((Some(position), last));
         }
     }
-    Ok(None)
+    Ok((None, last))
 }
 
 fn reads_value(compare: &Compare) -> bool {

@@ -92,12 +92,20 @@ impl Batch<'_> {
     fn run(&mut self, path: &ChosenBranch<'_>, emptied: &mut KeySet) -> Result<TxnDone, OpError> {
         let mut nested = path.nested.iter();
         let mut responses = Vec::with_capacity(path.ops.len());
+        let mut known = path.known.as_ref();
         for op in path.ops {
+            // Any operation may change the cell, so only the first one can use it.
+            let known = known.take();
             responses.push(match op {
                 Op::Range(op) => OpDone::Range(self.defer(op)?),
                 Op::Put(op) => {
                     emptied.remove(&op.key);
-                    OpDone::Put(self.write_put(op)?)
+                    OpDone::Put(match known {
+                        Some(known) if known.key == op.key => {
+                            self.write_put_over(op, known.cell.as_deref())?
+                        }
+                        _ => self.write_put(op)?,
+                    })
                 }
                 Op::Delete(op) => {
                     let done = self.write_delete(op, &emptied.gaps(&op.keys))?;

@@ -119,6 +119,32 @@ fn from(n: usize) -> KeyRange {
 }
 
 #[test]
+fn a_compare_and_the_put_of_its_key_share_one_lookup() {
+    let mut world = store_of(500);
+    let put = |n| Op::Put(PutOp { key: key(n), value: Some("new".into()), lease: Some(0), prev_kv: false });
+    let delete = Op::Delete(DeleteOp { keys: from(499), prev_kv: false });
+    // The key 700 is new. After the deletion, the compare's cell is outdated.
+    for (compared, ops, lookups, version) in [
+        (1, vec![put(1)], 1, 2),
+        (700, vec![put(700)], 1, 1),
+        (2, vec![put(3)], 2, 1),
+        (499, vec![delete, put(499)], 6, 1),
+    ] {
+        let keys = KeyRange { key: key(compared), end: RangeEnd::Single };
+        let has_version = |version| Compare {
+            keys: keys.clone(),
+            target: CompareTarget::Version(version),
+            result: CompareResult::Equal,
+        };
+        let update = TxnOp { compares: vec![has_version(-1)], failure: ops, ..TxnOp::default() };
+        assert_eq!(looked(&mut world, &update), lookups, "key {compared}");
+        let check = TxnOp { compares: vec![has_version(version)], ..TxnOp::default() };
+        let (done, _) = world.apply(|batch, leases| batch.txn(&check, leases));
+        assert!(done.expect("applies").succeeded, "key {compared} has version {version}");
+    }
+}
+
+#[test]
 fn a_transaction_walks_over_its_keys_as_often_however_many_compares_and_deletes_it_has() {
     for keys in [500, 5000] {
         let mut world = store_of(keys);
