@@ -339,8 +339,14 @@ where
     }
 
     fn take(&mut self) -> Result<Option<Bytes>, FrameError> {
-        self.fill(HEAD_BYTES);
-        let Some((&[packed, a, b, c, d, sum @ ..], _)) = self.buffer.split_first_chunk::<HEAD_BYTES>() else {
+        // Most heads arrive in one piece. The buffer then gets the size of its frame at once.
+        let head = if self.buffer.is_empty() && self.unread.len() >= HEAD_BYTES {
+            &self.unread[..]
+        } else {
+            self.fill(HEAD_BYTES);
+            &self.buffer[..]
+        };
+        let Some((&[packed, a, b, c, d, sum @ ..], _)) = head.split_first_chunk::<HEAD_BYTES>() else {
             return Ok(None);
         };
         let bytes = u32::from_be_bytes([a, b, c, d]) as usize;
@@ -367,12 +373,13 @@ where
     /// Moves unread bytes into the buffer until it has `wanted`. A head alone reserves no memory for its frame.
     fn fill(&mut self, wanted: usize) {
         let missing = wanted.saturating_sub(self.buffer.len());
-        let part = self.unread.split_to(missing.min(self.unread.len()));
+        let part = &self.unread[..missing.min(self.unread.len())];
         let needed = self.buffer.len() + part.len();
         if needed > self.buffer.capacity() {
             self.buffer.reserve_exact(wanted.min(2 * needed) - self.buffer.len());
         }
-        self.buffer.extend_from_slice(&part);
+        self.buffer.extend_from_slice(part);
+        self.unread.advance(part.len());
     }
 }
 
