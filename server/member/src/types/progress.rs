@@ -13,7 +13,7 @@ use std::time::Duration;
 const PERIODS_A_ROUND: u64 = 5;
 /// The most that a round reads in a period, in bytes of cost. Each minute, that takes about 2 % of a core.
 const COST_A_PERIOD: u64 = 768 << 20;
-/// The most that it reads per second. A comparison that hurries is only bound by this.
+/// The most that it reads per second. A comparison that hurries may exceed the cost of a period, but not this.
 const COST_A_SECOND_MAX: u64 = 128 << 20;
 
 /// A place in the series of all rounds.
@@ -86,15 +86,13 @@ impl ComparisonProgress {
         }
     }
 
-    /// Returns the rest after a slice. Without hurry it is at least as long as the slice took, so that members with
+    /// Returns the rest after a slice. Even in a hurry it is at least as long as the slice took, so that members with
     /// slow disks or busy processors keep most of their time for clients.
     pub(crate) fn rest(&self, cost: u64, took: Duration, period: Duration) -> Duration {
         let share = |of: u64| (cost as f64 / of as f64).min(1.0);
         let shortest = Duration::from_secs(1).mul_f64(share(COST_A_SECOND_MAX));
-        if self.is_hurried() {
-            return shortest.saturating_sub(took);
-        }
-        period.mul_f64(share(COST_A_PERIOD)).max(shortest).saturating_sub(took).max(took)
+        let usual = if self.is_hurried() { Duration::ZERO } else { period.mul_f64(share(COST_A_PERIOD)) };
+        usual.max(shortest).saturating_sub(took).max(took)
     }
 }
 
@@ -155,7 +153,7 @@ mod tests {
             (steady, 0, 240, 5000),
             (steady, 0, 1, 125),
             (hurried, 25, 240, 100),
-            (hurried, 900, 24, 0),
+            (hurried, 900, 24, 900),
         ] {
             let rest = progress.rest(16 << 20, Duration::from_millis(took_ms), Duration::from_secs(period_s));
             assert_eq!(rest.as_millis(), rest_ms, "after {took_ms} ms, in a period of {period_s} s");
