@@ -12,7 +12,7 @@ use cairn_common::syntax::format_duration;
 use cairn_host::log;
 use cairn_member::stages::{RequestStage, StageTimes};
 use cairn_proto::{errors, etcdserverpb as pb, policy::Wait};
-use std::time::SystemTime;
+use std::time::{Instant, SystemTime};
 use tracing::{Level, event};
 
 /// The parts of a request that can be logged.
@@ -126,6 +126,9 @@ pub(super) fn record(
     }
     if slow_after.is_zero() || took <= slow_after {
         return log_at!(Level::DEBUG);
+    }
+    if !call.api.insight.slow_requests.admits_report(Instant::now()) {
+        return;
     }
     log_at!(Level::WARN);
     if call.route.policy.wait == Wait::No {
