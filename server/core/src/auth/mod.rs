@@ -48,7 +48,7 @@ pub struct Auth {
     revision: u64,
     users: RedBlackTreeMapSync<String, Account>,
     roles: RedBlackTreeMapSync<String, Role>,
-    /// The name of each role with that of each user who has it. It follows from `users`.
+    /// A pair of names, role and user, for each role that a user has. It is derived from `users`.
     holders: RedBlackTreeSetSync<(String, String)>,
 }
 
@@ -478,7 +478,7 @@ impl Auth {
     /// Drops the cached permissions of all users that have a role. The next use computes them again.
     fn forget_rights(&mut self, role: &str) {
         for user in self.holders(role) {
-            self.put_user(user);
+            self.set_user(String::from_utf8_lossy(&user.name).into_owned(), user);
         }
     }
 
