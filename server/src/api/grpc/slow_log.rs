@@ -124,11 +124,9 @@ pub(super) fn record(
             )
         };
     }
-    if slow_after.is_zero() || took <= slow_after {
+    let is_slow = !slow_after.is_zero() && took > slow_after;
+    if !is_slow || !call.api.insight.slow_requests.admits_report(Instant::now()) {
         return log_at!(Level::DEBUG);
-    }
-    if !call.api.insight.slow_requests.admits_report(Instant::now()) {
-        return;
     }
     log_at!(Level::WARN);
     if call.route.policy.wait == Wait::No {
