@@ -380,6 +380,10 @@ where
         }
         self.buffer.extend_from_slice(part);
         self.unread.advance(part.len());
+        if self.unread.is_empty() {
+            // An empty `Bytes` would keep the body from using its buffer again.
+            self.unread = Bytes::new();
+        }
     }
 }
 
