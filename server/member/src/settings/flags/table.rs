@@ -143,7 +143,7 @@ flag_table! {
     flag("compress-values", Member, Bool, "true", "compress-values", Own,
         "compress new values in the store, which then has format 2; compressed values stay readable with false"),
     flag("gather-writes", Member, Bool, "true", "gather-writes", Own,
-        "batch writes: while earlier entries are being replicated, the leader holds a write until they are committed, for at most 2ms; saves CPU time and disk writes")
+        "batch writes: while earlier entries are being replicated, the leader holds a write until they are committed, for at most 2ms; saves CPU time and disk writes in a cluster of several members")
         => gather_writes: bool,
     flag("take-over-etcd", Member, Bool, "true", "take-over-etcd", Own,
         "convert an etcd data directory in place, as the members switch from etcd to Cairn one at a time; false refuses to start on such a directory")
