@@ -15,7 +15,6 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use rustix::fs::{Advice, FallocateFlags};
-use smallvec::SmallVec;
 
 use super::aligned::DIRECT_ALIGN;
 use super::fallback::{Fallback, unless_refused};
@@ -242,7 +241,7 @@ fn write_whole(
     mut offset: u64,
     mut write: impl FnMut(&[IoSlice<'_>], u64) -> io::Result<usize>,
 ) -> io::Result<()> {
-    let mut slices = SmallVec::<[_; 2]>::from_slice(bytes);
+    let mut slices = bytes.to_vec();
     let mut rest = &mut slices[..];
     IoSlice::advance_slices(&mut rest, 0);
     while !rest.is_empty() {
